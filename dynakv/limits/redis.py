@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynakv.limits.api import VALUE_BYTES_HARD_MAX
+from dynakv.limits.api import REQUEST_KEYS_MAX, VALUE_BYTES_HARD_MAX
 from dynakv.limits.listeners import GUARANTEED_BYTES
 
 # Arguments of one command, so that the count has at most five digits.
@@ -96,3 +96,41 @@ RANDOMKEY_PAGES_MAX: Final = 16
 
 # Size of a value of CLIENT SETNAME or CLIENT SETINFO.
 CLIENT_NAME_BYTES_MAX: Final = 1_024
+
+# Size of the source of one Lua script.
+SCRIPT_BYTES_MAX: Final = 1 << 20
+
+# Number and total size of the scripts that a node stores for EVALSHA.
+CACHED_SCRIPTS_MAX: Final = 10_000
+CACHED_SCRIPTS_BYTES_MAX: Final = 8 << 20
+
+# CPU time and Lua memory of one run of a script.
+SCRIPT_CPU_MS_MAX: Final = 2_000
+SCRIPT_MEMORY_BYTES_MAX: Final = 64 << 20
+
+# Address space of a script worker. It also covers the memory that `cjson` uses outside Lua.
+SCRIPT_WORKER_BYTES_MAX: Final = 512 << 20
+
+# Size of one message from a script worker, which holds a command or a reply.
+SCRIPT_MESSAGE_BYTES_MAX: Final = REQUEST_BYTES_MAX + (1 << 20)
+
+# Worker processes of one node, each of which runs one script at a time.
+SCRIPT_WORKERS_MAX: Final = 4
+
+# Scripts that run or wait on one node.
+PENDING_SCRIPTS_MAX: Final = 4_096
+
+# Time until a script starts its last commit. It includes waiting and all attempts.
+SCRIPT_TIMEOUT_MS: Final = 10_000
+
+# After a conflict, a script waits for a random time up to this long.
+SCRIPT_RETRY_MS: Final = 2
+
+# Keys of one script. Its commit has up to two operations for each key.
+SCRIPT_KEYS_MAX: Final = REQUEST_KEYS_MAX // 2
+
+# Total size of the keys and values that one script uses, and of its reply.
+SCRIPT_DATA_BYTES_MAX: Final = 16 << 20
+
+# Depth of the nested tables in a script's reply and in `cjson.encode`.
+SCRIPT_NESTING_MAX: Final = 100

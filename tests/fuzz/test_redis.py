@@ -18,7 +18,6 @@ import pytest
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.api.redis.commands import scripting
 from dynakv.api.redis.commands.table import CATALOG
 from dynakv.api.redis.protocol.command import Command
 from dynakv.server.ports import HOST
@@ -30,8 +29,11 @@ from tests.support.redis import encoded
 COMMANDS: Final = list(CATALOG.values())
 KEY_COMMANDS: Final = [command for command in COMMANDS if command.first_key]
 SCRIPTS: Final = [
-    *(scripting.RELEASE, scripting.EXTEND, scripting.REACQUIRE),
-    *(scripting.NEWER_EXTEND, scripting.NEWER_REACQUIRE),
+    b"return {KEYS, ARGV}",
+    b"return redis.call('SET', KEYS[1], unpack(ARGV))",
+    b"redis.pcall('INCRBY', KEYS[1], ARGV[1]) return redis.call('PEXPIRE', KEYS[1], ARGV[2])",
+    b"redis.call('SETRANGE', KEYS[1], ARGV[1], 'x') return redis.call('DEL', ARGV[2])",
+    b"return cjson.encode(cjson.decode(ARGV[1]))",
 ]
 ODD_WORDS: Final = [
     *(b"inf", b"-inf", b"nan", b"1e308", b"1e-400", b"1e99999999999999999999", b"0x10", b"1.5"),
@@ -75,7 +77,7 @@ def random_command(random: Random, command: Command) -> list[bytes]:
         subcommand, arity = random.choice(list(command.subcommands.items()))
         words.append(subcommand)
     count = abs(arity)
-    if command.name == "EVALSHA":
+    if command.name in ("EVAL", "EVAL_RO"):
         words += [random.choice(SCRIPTS), b"1"]
         count = random.randint(5, 7)
     elif arity < 0 and command.name not in OPTIONS:

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 
 from dynakv import limits
 from dynakv.api.redis.commands import table
+from dynakv.api.redis.lua.runtime import ScriptRuntime
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.batching import BatchScheduler, CallLater, CallSoon, KeyspaceBatches
 from dynakv.api.redis.protocol.command import ClientState, Command
@@ -82,6 +83,7 @@ class RedisServer:
         self.cursors = CursorCache()
         # For each unknown cursor, the last key that the search for its position has examined.
         self.cursor_searches = CursorCache()
+        self.scripts = ScriptRuntime()
         self._layout = node.layout()
         self._databases = self._layout.redis_databases()
         self.value_bytes_max = value_bytes_max
@@ -183,6 +185,7 @@ class RedisServer:
             await asyncio.wait([self._all_closed], timeout=grace_s)
         for connection in list(self._connections.values()):
             connection.abort()
+        await self.scripts.close()
 
 
 class RedisListener:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from dynakv.api.redis.commands.scripting import EXTEND
 from dynakv.core.topology.layout import Layout, Mode
 from dynakv.node.messages.client import count_entries
 from tests.api.redis.commands.test_atomic import comparable
@@ -12,7 +11,6 @@ from tests.support.redis import FakeNode, Harness
 from tests.support.redis_replies import SEQUENCES, Err
 
 TIMEOUT_MS = 10_000
-HUGE_TTL = "9" * 18  # ms
 
 
 class HashTagCluster(RaftNodes):
@@ -71,14 +69,9 @@ def test_the_replies_are_those_of_redis(node: RoundRobinNode, name: str) -> None
     [
         ("SETRANGE {t}a 1500000 x", "RENAME {t}a {t}b", b"OK"),
         ("SETRANGE {t}a 1500000 x", "COPY {t}a {t}b REPLACE", 1),
-        (
-            "SET {t}a x PX 60000",
-            f"EVALSHA {EXTEND.decode()} 1 {{t}}a x {HUGE_TTL} 0",
-            "expires_at_ms",
-        ),
     ],
 )
-def test_an_oversized_or_invalid_command_does_not_fail_others_in_its_batch(
+def test_an_oversized_command_does_not_fail_others_in_its_batch(
     node: RoundRobinNode, before: str, command: str, reply: object
 ) -> None:
     harness = Harness(node)
@@ -93,4 +86,4 @@ def test_an_oversized_or_invalid_command_does_not_fail_others_in_its_batch(
     harness.run()
     assert other.replies() == [1, 1]
     (found,) = one.replies()
-    assert reply in str(found) if isinstance(reply, str) else found == reply
+    assert found == reply

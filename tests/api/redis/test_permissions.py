@@ -12,7 +12,7 @@ import pytest
 import redis.asyncio
 
 from dynakv.api.redis import server as redis_server
-from dynakv.api.redis.commands import atomic, scripting, table
+from dynakv.api.redis.commands import atomic, table
 from dynakv.api.redis.protocol import permissions
 from dynakv.server.ports import HOST
 from tests.support.access_matrix import (
@@ -59,15 +59,15 @@ COMMANDS = {
     ADMINS: "CONFIG RESETSTAT|FLUSHALL",
 }
 RAFT_COMMANDS = {
-    READERS | LIMITED: "WATCH KEY1 KEY2",
+    READERS | LIMITED: "WATCH KEY1 KEY2|EVAL_RO return 1 KEY1|EVALSHA_RO unknown 1 KEY1",
     EDITORS | LIMITED: "SET KEY1 1 NX|SET KEY1 1 xx|SET KEY1 1 GET|SETNX KEY1 1|GETSET KEY1 1"
     "|MSETNX KEY1 1 KEY2 1|APPEND KEY1 1|SETRANGE KEY1 0 1|INCR KEY1|DECR KEY1|INCRBY KEY1 2"
     "|DECRBY KEY1 2|INCRBYFLOAT KEY1 1|EXPIRE KEY1 999 NX|GETDEL KEY1|COPY KEY1 KEY2"
-    "|COPY KEY1 KEY2 REPLACE|RENAMENX KEY1 KEY2|RENAME KEY1 KEY2|EVAL script 1 KEY1"
-    f"|EVALSHA {scripting.RELEASE.decode()} 1 KEY1 token|MULTI;GET KEY1;SET KEY2 1;EXEC",
+    "|COPY KEY1 KEY2 REPLACE|RENAMENX KEY1 KEY2|RENAME KEY1 KEY2|EVAL return 1 KEY1"
+    "|EVALSHA unknown 2 KEY1 KEY2|MULTI;GET KEY1;SET KEY2 1;EXEC",
 }
-# These fail after their authorization: they are unsupported, or another user has moved the key.
-MAY_FAIL = ("INCRBYFLOAT", "EVAL ", "RENAME")
+# These fail after their authorization: they are unsupported, or their key or script is missing.
+MAY_FAIL = ("INCRBYFLOAT", "EVALSHA", "RENAME")
 
 
 def list_operations(keyspace: str) -> Iterator[Operation]:
@@ -156,5 +156,22 @@ def test_redis_py_lists_only_the_permitted_keys(database: int, protocol: int) ->
             assert {await client.randomkey() for _ in range(10)} <= set(permitted)
             with pytest.raises(redis.exceptions.NoPermissionError):
                 await client.get(OTHER_KEY)
+
+    asyncio.run(run())
+
+
+def test_a_script_has_only_the_permissions_of_its_caller() -> None:
+    async def run() -> None:
+        async with (
+            serving() as (_, port),
+            redis.asyncio.Redis.from_url(
+                f"redis://limited:{PASSWORD}@{HOST}:{port}/{REDIS_DBS['raft']}"
+            ) as client,
+        ):
+            source = "return redis.call(unpack(ARGV))"
+            assert await client.execute_command("EVAL", source, 0, "EXISTS", APP_KEY) == 1
+            for command in (["GET", OTHER_KEY], ["SET", OTHER_KEY, 1]):
+                with pytest.raises(redis.exceptions.NoPermissionError, match="script: "):
+                    await client.execute_command("EVAL", source, 0, *command)
 
     asyncio.run(run())

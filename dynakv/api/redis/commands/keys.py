@@ -7,13 +7,11 @@ OBJECT, MEMORY) and move values (RENAME, COPY).
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from dynakv import limits
 from dynakv.api.redis.commands import atomic, key_info
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key
-from dynakv.api.redis.protocol.batching import ExecuteBatch, KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.batching import CopyBatch, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     AsyncHandler,
     ClientState,
@@ -38,7 +36,6 @@ from dynakv.core.statemachine.commands import (
     if_unchanged,
 )
 from dynakv.errors import Failure
-from dynakv.node.messages.client import ExecuteRequest
 
 _EMBEDDED_BYTES_MAX: Final = 44  # Redis reports longer strings as "raw" instead of "embstr"
 _INTEGER_CHARACTERS_MAX: Final = 20
@@ -246,19 +243,6 @@ _COPY_TO_OTHER_DB: Final = (
 )
 
 
-class _MoveBatch(ExecuteBatch):
-    """A batch for one RENAME or COPY, which is exempt from the size limit for written values.
-
-    The value was read from the same keyspace, where APPEND may have grown it beyond that limit.
-    """
-
-    __slots__ = ()
-
-    def build_request(self) -> ExecuteRequest:
-        """Build the node request, with the flag that exempts it from the value size limit."""
-        return replace(super().build_request(), copies_values=True)
-
-
 class _Move:
     """A RENAME, RENAMENX or COPY in progress. Both keys must be in the same Raft shard group.
 
@@ -305,7 +289,7 @@ class _Move:
         elif self._source == self._target:
             self._finish(self._success_reply if self._replaces else ZERO)
         else:
-            batch = _MoveBatch(self._batches, self._conn.scheduler, previous=False)
+            batch = CopyBatch(self._batches, self._conn.scheduler, previous=False)
             batch.add(self._operations(record, record.value), self._handle_write, self._conn.abort)
 
     def _operations(self, record: Record, value: bytes) -> Sequence[Operation]:

@@ -1,250 +1,313 @@
-"""EVAL, EVALSHA and SCRIPT, limited to the scripts of redis-py's Lock.
+"""EVAL, EVALSHA, their read-only variants and SCRIPT.
 
-DynaKV does not run Lua. It recognises the release, extend and reacquire scripts of
-`redis.lock.Lock` and its asyncio version (redis-py 2.10 to 8) by their SHA-1, and implements each
-as operations that a Raft group applies atomically. If an extend or reacquire would leave no time to
-live, the scripts of redis-py 8.2 and later keep the lock unchanged, while the older scripts delete
-it.
+A script runs on the node that received it, in a worker process (`api/redis/lua/`), and not in the
+Raft state machine. Its commands run in an optimistic transaction (`optimistic.py`). The script runs
+again only if the commit reports a conflict. After an unknown outcome it never runs again, because
+it may have been applied.
 
-The keyspace is linearizable, so no other client can acquire a lock until it is released or has
-expired according to the clock of its shard group.
+The reply, even an error, is sent only after the commit has checked the script's reads. A client
+therefore never sees a result that was computed from an inconsistent view of the keys.
 """
 
-from collections.abc import Callable, Sequence
-from hashlib import sha1
-from typing import Final
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
 from dynakv import limits
 from dynakv.api.redis.commands import atomic
 from dynakv.api.redis.commands.atomic import CommandPlan
-from dynakv.api.redis.protocol import arguments as protocol_arguments
-from dynakv.api.redis.protocol import node_requests, replies
-from dynakv.api.redis.protocol.arguments import check_key, check_value
-from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
-from dynakv.api.redis.protocol.command import (
-    ClientState,
-    Command,
-    CommandKind,
-    Support,
-    unknown_subcommand,
-    wrong_arity,
-)
+from dynakv.api.redis.commands.optimistic import CommitResult, OptimisticTransaction
+from dynakv.api.redis.lua.cache import script_sha
+from dynakv.api.redis.lua.messages import RunRequest
+from dynakv.api.redis.lua.pool import ScriptAbortedError
+from dynakv.api.redis.protocol import replies
+from dynakv.api.redis.protocol.arguments import check_key
+from dynakv.api.redis.protocol.batching import OVERLOADED, KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import ClientState, Command, CommandKind, Support
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import ONE, ZERO, CommandError, integer, parse_integer
-from dynakv.core.record import effective_expiry_ms
-from dynakv.core.statemachine.commands import (
-    Applied,
-    ConditionFailed,
-    Delete,
-    Expire,
-    ExpireCondition,
-    IfValue,
-    Operation,
-    OperationResult,
-    Read,
-    if_unchanged,
-)
-from dynakv.errors import Failure
+from dynakv.api.redis.protocol.replies import CommandError, integer, parse_integer, printable
+from dynakv.core.statemachine.commands import Operation
+from dynakv.faults import log_fault
 
-RELEASE: Final = b"c3f8721cbb97f72bc19e972846bd7aaf91901658"
-EXTEND: Final = b"a4e8783852e6b949f9ef3a97212805108459a890"
-REACQUIRE: Final = b"1cac51482acf5858da00f6d685d68f886cd6b6b2"
-NEWER_EXTEND: Final = b"f335028e570b0f7f958d558097d9857b8dd9b09b"
-NEWER_REACQUIRE: Final = b"86adac77e1e4eac7090cbbe12386ad98a2b4124c"
-
-_UNSUPPORTED_SCRIPT: Final = (
-    "ERR Lua scripts are not supported, except those of redis-py's Lock; nothing was done"
+_EVAL_COMMANDS: Final = ("EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO")
+# The commands without keys that a script may call.
+_LOCAL_COMMANDS: Final = frozenset({"ECHO", "PING", "TIME", "INCRBYFLOAT"})
+_NO_WRITES_FLAG: Final = b"no-writes"
+_SHEBANG_FLAGS: Final = frozenset(
+    {_NO_WRITES_FLAG, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys", b""}
 )
 
 
-def _applied_reply(_: ClientState, results: object) -> bytes:
-    assert isinstance(results, tuple | list)
-    return (
-        ONE
-        if all(isinstance(result, Applied) and result.took_effect for result in results)
-        else ZERO
-    )
+class ScriptCall(NamedTuple):
+    """A validated EVAL or EVALSHA."""
+
+    request: RunRequest
+    read_only: bool
 
 
-def _release(
-    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
-) -> None:
-    (token,) = _expect_arguments(1, arguments)
-    operation = Delete(key, IfValue(check_value(conn, token)))
-    atomic.run_plan(conn, batches, CommandPlan([operation], _applied_reply), slot)
+def parse_call(conn: ClientState, request: Request) -> ScriptCall:
+    """Validate `EVAL script numkeys [key ...] [arg ...]` or a variant, and load its script.
 
-
-def _reacquire(
-    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
-) -> None:
-    token, amount = _expect_arguments(2, arguments)
-    times_ms = protocol_arguments.parse_expire_time(1, amount, "pexpire", absolute=False)
-    operations: list[Operation] = [
-        Read(key, IfValue(check_value(conn, token))),
-        Expire(key, *times_ms),
-    ]
-    atomic.run_plan(conn, batches, CommandPlan(operations, _applied_reply), slot)
-
-
-def _newer_reacquire(
-    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
-) -> None:
-    token, amount = _expect_arguments(2, arguments)
-    if parse_integer(amount) > 0:
-        _reacquire(conn, batches, key, arguments, slot)
-    else:
-        still_owned = Read(key, IfValue(check_value(conn, token)))
-        atomic.run_plan(conn, batches, CommandPlan([still_owned], _applied_reply), slot)
-
-
-def _newer_extend(
-    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
-) -> None:
-    _extend(conn, batches, key, arguments, slot, may_expire=False)
-
-
-def _extend(
-    conn: ClientState,
-    batches: KeyspaceBatches,
-    key: bytes,
-    arguments: list[bytes],
-    slot: ReplySlot,
-    *,
-    may_expire: bool = True,
-    attempt: int = 1,
-) -> None:
-    """Extend a lock. If `may_expire` is true, a lock with no time left is deleted.
-
-    If the result depends on the current expiry, the lock is read first, and the command starts
-    again if the lock changes before the write.
+    Raises:
+        CommandError: The request is invalid, or EVALSHA names a script that is not loaded.
     """
-    token, amount, replaces = _expect_arguments(3, arguments)
-    check_value(conn, token)
-    if replaces != b"0" and (may_expire or parse_integer(amount) > 0):
-        times_ms = protocol_arguments.parse_expire_time(1, amount, "pexpire", absolute=False)
-        operations: list[Operation] = [
-            Read(key, IfValue(token)),
-            Expire(key, *times_ms, ExpireCondition.IF_HAS_EXPIRY),
-        ]
-        atomic.run_plan(conn, batches, CommandPlan(operations, _applied_reply), slot)
-        return
-    extra_ms, replaced = parse_integer(amount), replaces != b"0"
-
-    def on_read(result: node_requests.Records | Failure) -> None:
-        if isinstance(result, Failure):
-            conn.set_reply(slot, replies.failure(result))
-            return
-        record = result[0]
-        expiry_ms = 0 if record is None else effective_expiry_ms(record)
-        if record is None or record.value != token or not expiry_ms:
-            conn.set_reply(slot, ZERO)
-            return
-        operations: list[Operation] = [Read(key, if_unchanged(record))]
-        new_expiry_ms = extra_ms + (0 if replaced else expiry_ms)
-        if may_expire or new_expiry_ms > conn.server.wall_ms():
-            operations.append(
-                Expire(
-                    key,
-                    0,
-                    max(new_expiry_ms, protocol_arguments.PAST_EXPIRY_MS),
-                    ExpireCondition.IF_HAS_EXPIRY,
-                )
-            )
-        node_requests.execute(conn, batches, operations, on_written)
-
-    def on_written(results: Sequence[OperationResult] | Failure) -> None:
-        if isinstance(results, Failure):
-            reply = replies.failure(results)
-        elif not isinstance(results[0], ConditionFailed):
-            reply = _applied_reply(conn, results)
-        elif attempt < limits.redis.ATOMIC_ATTEMPTS_MAX:
-            _extend(conn, batches, key, arguments, slot, may_expire=may_expire, attempt=attempt + 1)
-            return
-        else:
-            reply = replies.error(replies.CHANGED_TOO_OFTEN)
-        conn.set_reply(slot, reply)
-
-    node_requests.read(conn, batches, [key], on_read)
-
-
-def _expect_arguments(count: int, arguments: list[bytes]) -> list[bytes]:
-    if len(arguments) != count:
-        raise CommandError(f"ERR this script takes {count} arguments, not {len(arguments)}")
-    return arguments
-
-
-_SCRIPTS: Final[
-    dict[bytes, Callable[[ClientState, KeyspaceBatches, bytes, list[bytes], ReplySlot], None]]
-] = {
-    RELEASE: _release,
-    EXTEND: _extend,
-    REACQUIRE: _reacquire,
-    NEWER_EXTEND: _newer_extend,
-    NEWER_REACQUIRE: _newer_reacquire,
-}
-
-
-def evalsha(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `EVALSHA sha1 numkeys key [arg ...]`."""
-    _check_count(request)
-    run = _SCRIPTS.get(request[1].lower())
-    if run is None:
-        raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
-    _start(conn, batches, request, slot, run)
-
-
-def eval_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `EVAL script numkeys key [arg ...]`."""
-    _check_count(request)
-    run = _SCRIPTS.get(_sha(request[1]))
-    if run is None:
-        raise CommandError(_UNSUPPORTED_SCRIPT)
-    _start(conn, batches, request, slot, run)
-
-
-def _start(
-    conn: ClientState,
-    batches: KeyspaceBatches,
-    request: Request,
-    slot: ReplySlot,
-    run: Callable[[ClientState, KeyspaceBatches, bytes, list[bytes], ReplySlot], None],
-) -> None:
-    atomic.check_raft(conn, batches, "a script")
-    if request[2] != b"1":
-        raise CommandError("ERR this script takes 1 key")
-    run(conn, batches, check_key(request[3]), request[4:], slot)
-
-
-def _check_count(request: Request) -> None:
-    count = parse_integer(request[2])
+    name, count = request[0].upper(), parse_integer(request[2])
     if count > len(request) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:
         raise CommandError("ERR Number of keys can't be negative")
+    keys = list(map(check_key, request[3 : 3 + count]))
+    cache = conn.server.scripts.cache
+    if name.startswith(b"EVALSHA"):
+        sha = request[1].lower()
+        if (source := cache.get(sha)) is None:
+            raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
+    else:
+        sha, source = script_sha(_check_size(request[1])), request[1]
+    read_only = _NO_WRITES_FLAG in _parse_flags(source) or name.endswith(b"_RO")
+    cache.add(sha, source)
+    return ScriptCall(_build_request(conn, sha, source, keys, request[3 + count :]), read_only)
 
 
-def _sha(script: bytes) -> bytes:
-    return sha1(script, usedforsecurity=False).hexdigest().encode()
+def _check_size(source: bytes) -> bytes:
+    if len(source) > limits.redis.SCRIPT_BYTES_MAX:
+        raise CommandError(
+            f"ERR the script has {len(source)} bytes, but at most"
+            f" {limits.redis.SCRIPT_BYTES_MAX} are allowed"
+        )
+    return source
+
+
+def _parse_flags(source: bytes) -> list[bytes]:
+    """Return the flags of a first line such as `#!lua flags=no-writes`."""
+    if not source.startswith(b"#!"):
+        return []
+    engine, *options = source.partition(b"\n")[0].split()
+    if engine != b"#!lua":
+        raise CommandError(f"ERR Unexpected engine in script shebang: {printable(engine)}")
+    flags: list[bytes] = []
+    for option in options:
+        if not option.startswith(b"flags="):
+            raise CommandError(f"ERR Unknown lua shebang option: {printable(option)}")
+        flags += option.removeprefix(b"flags=").split(b",")
+    for flag in flags:
+        if flag not in _SHEBANG_FLAGS:
+            raise CommandError(f"ERR Unexpected flag in script shebang: {printable(flag)}")
+    return flags
+
+
+def _build_request(
+    conn: ClientState, sha: bytes, source: bytes, keys: list[bytes], arguments: list[bytes]
+) -> RunRequest:
+    cpu_ms, memory_bytes = limits.redis.SCRIPT_CPU_MS_MAX, limits.redis.SCRIPT_MEMORY_BYTES_MAX
+    return RunRequest(source, sha, keys, arguments, conn.null, cpu_ms, memory_bytes)
+
+
+def eval_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle EVAL, EVALSHA, EVAL_RO and EVALSHA_RO."""
+    atomic.check_raft(conn, batches, "a script")
+    run = _ScriptRun(conn, batches, [parse_call(conn, request)], (), b"".join)
+    _start(conn, slot, run.run)
+
+
+def run_transaction(
+    conn: ClientState,
+    batches: KeyspaceBatches,
+    slot: ReplySlot,
+    watched: Sequence[Operation],
+    steps: Sequence[CommandPlan | ScriptCall],
+) -> None:
+    """Start the commands between MULTI and EXEC, of which at least one is a script.
+
+    `watched` holds the conditional reads of the watched keys.
+    """
+    _start(conn, slot, _ScriptRun(conn, batches, steps, watched, replies.array).run)
+
+
+def _start(conn: ClientState, slot: ReplySlot, run: Callable[[], Awaitable[bytes]]) -> None:
+    """Run a command in a task, and reply with its result or its error."""
+
+    async def run_and_reply() -> None:
+        try:
+            reply = await run()
+        except (CommandError, ScriptAbortedError) as error:
+            reply = replies.error(str(error))
+        except TimeoutError:
+            reply = replies.error(
+                f"OVERLOADED the script did not finish within {limits.redis.SCRIPT_TIMEOUT_MS} ms,"
+                " including the time that it waited for other scripts and for keys that kept"
+                " changing; nothing was done"
+            )
+        except Exception as error:  # noqa: BLE001
+            log_fault("running a Redis script", error)
+            conn.abort()
+            return
+        conn.set_reply(slot, reply)
+
+    if len(conn.server.scripts.tasks) >= limits.redis.PENDING_SCRIPTS_MAX:
+        raise replies.failure_error(OVERLOADED)
+    conn.server.scripts.start(run_and_reply())
+
+
+class _ScriptRun:
+    """A script, or a transaction with scripts, which is repeated until it has no conflict."""
+
+    def __init__(
+        self,
+        conn: ClientState,
+        batches: KeyspaceBatches,
+        steps: Sequence[CommandPlan | ScriptCall],
+        watched: Sequence[Operation],
+        join_replies: Callable[[list[bytes]], bytes],
+    ) -> None:
+        self._conn = conn
+        self._batches = batches
+        self._steps = steps
+        self._watched = watched
+        self._join_replies = join_replies
+        self._null_array = replies.NULL_ARRAYS[conn.protocol]
+        self._keys = [key for s in steps if isinstance(s, ScriptCall) for key in s.request.keys]
+
+    async def run(self) -> bytes:
+        """Return the encoded reply. Raise TimeoutError only if nothing was written."""
+        server = self._conn.server
+        deadline = asyncio.get_running_loop().time() + limits.redis.SCRIPT_TIMEOUT_MS / 1000
+        async with (
+            asyncio.timeout_at(deadline) as lock_timeout,
+            server.scripts.locks.hold(self._batches.keyspace, self._keys),
+        ):
+            lock_timeout.reschedule(None)  # A commit must not be interrupted.
+            while (reply := await self._attempt(deadline)) is None:
+                await asyncio.sleep(server.random.random() * limits.redis.SCRIPT_RETRY_MS / 1000)
+                if asyncio.get_running_loop().time() >= deadline:
+                    raise TimeoutError
+            return reply
+
+    async def _attempt(self, deadline: float) -> bytes | None:
+        """Run all steps and commit them. Return the reply, or None after a conflict."""
+        transaction = OptimisticTransaction(self._conn, self._batches, self._watched)
+        try:
+            try:
+                async with asyncio.timeout_at(deadline):
+                    await transaction.fetch(self._keys)
+                    reply = self._join_replies(
+                        [await self._run_step(transaction, step) for step in self._steps]
+                    )
+            except ScriptAbortedError as error:
+                transaction.discard_writes()
+                reply = replies.error(str(error))
+            result = await transaction.commit()
+        finally:
+            transaction.close()
+        if result is CommitResult.WATCH_FAILED:
+            return self._null_array
+        return reply if result is CommitResult.COMMITTED else None
+
+    async def _run_step(
+        self, transaction: OptimisticTransaction, step: CommandPlan | ScriptCall
+    ) -> bytes:
+        if isinstance(step, ScriptCall):
+            call = partial(self._run_command, transaction, step.read_only)
+            reply = await self._conn.server.scripts.workers.run(step.request, call)
+        else:
+            reply = await transaction.run(step)
+        transaction.charge(len(reply))
+        return reply
+
+    async def _run_command(
+        self, transaction: OptimisticTransaction, read_only: bool, request: Request
+    ) -> bytes:
+        """Run a command that the script has passed to `redis.call`."""
+        conn = self._conn
+        try:
+            command = self._check_command(request, read_only)
+            if command.local is not None:
+                return command.local(conn, request)
+            plan = atomic.PLANS[command.name](conn, self._batches, request)
+        except CommandError as error:
+            return replies.error(str(error))
+        return await transaction.run(plan)
+
+    def _check_command(self, request: Request, read_only: bool) -> Command:
+        command, login = self._conn.server.find_command(request[0]), self._conn.login
+        if command is None:
+            raise CommandError(
+                f"ERR Unknown Redis command called from script: '{printable(request[0])}'"
+            )
+        if not command.accepts_arity(len(request)):
+            raise CommandError("ERR Wrong number of args calling Redis command from script")
+        if command.name not in atomic.PLANS and command.name not in _LOCAL_COMMANDS:
+            raise CommandError(f"ERR This Redis command is not allowed from script: {command.name}")
+        if read_only and command.writes:
+            raise CommandError("ERR Write commands are not allowed from read-only scripts.")
+        if login is not None and (denial := login.check(command, request, self._batches.keyspace)):
+            raise replies.failure_error(denial)
+        return command
 
 
 def script(conn: ClientState, request: Request) -> bytes:
-    """Handle `SCRIPT LOAD script`, `SCRIPT EXISTS sha1 [sha1 ...]` and `SCRIPT FLUSH`."""
-    del conn
-    match [request[1].upper(), *request[2:]]:
-        case [b"LOAD", text]:
-            sha = _sha(text)
-            if sha not in _SCRIPTS:
-                raise CommandError(_UNSUPPORTED_SCRIPT)
+    """Handle `SCRIPT LOAD | EXISTS | FLUSH | KILL`. This does not check the syntax of a script."""
+    cache = conn.server.scripts.cache
+    match request[1].upper():
+        case b"LOAD":
+            _parse_flags(_check_size(request[2]))
+            cache.add(sha := script_sha(request[2]), request[2])
             return replies.bulk(sha)
-        case [b"EXISTS", _, *_]:
-            return replies.array([integer(sha.lower() in _SCRIPTS) for sha in request[2:]])
-        case [b"FLUSH"] | [b"FLUSH", _]:
-            return replies.OK  # the built-in scripts cannot be removed
-        case [b"LOAD" | b"EXISTS", *_]:
-            raise wrong_arity(f"script|{request[1].decode().lower()}")
+        case b"EXISTS":
+            return replies.array([integer(cache.get(s.lower()) is not None) for s in request[2:]])
+        case b"FLUSH":
+            if [option.upper() for option in request[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
+                raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+            cache.clear()
+            return replies.OK
         case _:
-            raise unknown_subcommand("SCRIPT", request)
+            raise CommandError("NOTBUSY No scripts in execution right now.")
 
+
+def _start_script(conn: ClientState, _: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle SCRIPT outside a Raft transaction, where LOAD can wait for a check of the syntax."""
+    if (error := _SCRIPT.subcommand_error(request)) is not None:
+        raise error
+    if request[1].upper() == b"LOAD":
+        _parse_flags(_check_size(request[2]))
+        _start(conn, slot, partial(_load, conn, request[2]))
+    else:
+        conn.set_reply(slot, script(conn, request))
+
+
+async def _load(conn: ClientState, source: bytes) -> bytes:
+    """Compile a script to check its syntax, and store it."""
+
+    async def reject_call(_: Request) -> bytes:
+        raise AssertionError("a script that is only compiled has called a command")
+
+    sha, scripts = script_sha(source), conn.server.scripts
+    request = _build_request(conn, sha, source, [], [])
+    request.compile_only = True
+    async with asyncio.timeout(limits.redis.SCRIPT_TIMEOUT_MS / 1000):
+        if syntax_error := await scripts.workers.run(request, reject_call):
+            return syntax_error
+    scripts.cache.add(sha, source)
+    return replies.bulk(sha)
+
+
+_SCRIPT: Final = Command(
+    "SCRIPT",
+    -2,
+    "scripts",
+    "Supports LOAD, EXISTS and FLUSH, which affect only this node. KILL does nothing.",
+    CommandKind.BARRIER,
+    local=script,
+    start=_start_script,
+    subcommands={b"LOAD": 3, b"EXISTS": -3, b"FLUSH": -2, b"KILL": 2},
+)
+_SUMMARIES: Final = (
+    "Runs a Lua script atomically.",
+    "Runs a script that this node has loaded.",
+    "Runs a Lua script that cannot write.",
+    "Runs a loaded script that cannot write.",
+)
 
 COMMANDS: Final = (
     *(
@@ -252,25 +315,14 @@ COMMANDS: Final = (
             name,
             -3,
             "scripts",
-            "Supports only the scripts of redis-py's Lock.",
+            summary,
             CommandKind.KEYED,
-            start=start,
-            writes=True,
-            first_key=3,
-            last_key=3,
-            key_step=1,
+            start=eval_,
+            writes=not name.endswith("_RO"),
+            key_count_index=2,
             support=Support.RAFT,
         )
-        for name, start in (("EVAL", eval_), ("EVALSHA", evalsha))
+        for name, summary in zip(_EVAL_COMMANDS, _SUMMARIES, strict=True)
     ),
-    Command(
-        "SCRIPT",
-        -2,
-        "scripts",
-        "Supports LOAD, EXISTS and FLUSH for the scripts of redis-py's Lock.",
-        CommandKind.LOCAL,
-        local=script,
-        subcommands={b"LOAD": 3, b"EXISTS": -3, b"FLUSH": -2},
-        support=Support.RAFT,
-    ),
+    _SCRIPT,
 )

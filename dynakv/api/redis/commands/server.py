@@ -229,7 +229,7 @@ def _command_getkeys(conn: ClientState, request: Request) -> bytes:
     entry = conn.server.catalog.get(replies.printable(inner_request[0]).upper())
     if entry is None:
         raise CommandError("ERR Invalid command specified")
-    if not entry.first_key:
+    if not entry.first_key and not entry.key_count_index:
         raise CommandError("ERR The command has no key arguments")
     if not entry.accepts_arity(len(inner_request)):
         raise CommandError("ERR Invalid number of arguments specified for command")
@@ -254,6 +254,8 @@ def _requested_commands(conn: ClientState, request: Request) -> list[Command | N
 
 def _describe_command(entry: Command) -> bytes:
     flags = ["write" if entry.writes else "readonly"] if entry.first_key else []
+    if entry.key_count_index:
+        flags = ["movablekeys"] if entry.writes else ["readonly", "movablekeys"]
     return replies.array(
         [
             text(entry.name.lower()),

@@ -11,13 +11,15 @@ operations or none. If such a command makes the list fail, the list is therefore
 reads in place of that command. The reads check that the reason for the failure still holds. The
 exception is an operation that was invalid for the stored value. It is replaced by an unconditional
 read, so its error describes the value at the previous attempt.
+
+A transaction that contains a script runs in `scripting.py` instead.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
 from dynakv import limits
-from dynakv.api.redis.commands import atomic
+from dynakv.api.redis.commands import atomic, scripting
 from dynakv.api.redis.commands.atomic import CommandPlan
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key
@@ -41,7 +43,6 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.errors import ErrorKind, Failure
 
-NULL_ARRAYS: Final = {2: b"*-1\r\n", 3: b"_\r\n"}
 WATCHED_IN_OTHER_KEYSPACE: Final = (
     "EXECABORT Transaction discarded: keys of another keyspace are watched"
 )
@@ -138,7 +139,7 @@ def begin(conn: ClientState, queued: QueuedCommands) -> None:
         command = conn.server.find_command(request[0])
         assert command is not None  # it was looked up before it was queued
         if command.name in _FORBIDDEN or not (
-            command.name in atomic.PLANS or command.kind is CommandKind.LOCAL
+            command.name in atomic.PLANS or command.key_count_index or command.local is not None
         ):
             raise CommandError(
                 f"EXECABORT Transaction discarded: in a Raft keyspace, {command.name} is not "
@@ -153,19 +154,28 @@ def begin(conn: ClientState, queued: QueuedCommands) -> None:
 
 def _run(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     assert isinstance(request, Transaction)
-    command_plans = [_plan_for(conn, batches, queued) for queued in request.requests]
-    _RunningTransaction(conn, batches, slot, request.watched, command_plans).send()
+    steps = [_plan_for(conn, batches, queued) for queued in request.requests]
+    command_plans = [step for step in steps if isinstance(step, CommandPlan)]
+    if len(command_plans) == len(steps):
+        _RunningTransaction(conn, batches, slot, request.watched, command_plans).send()
+    else:
+        watched = [Read(key, condition) for key, condition in request.watched.items()]
+        scripting.run_transaction(conn, batches, slot, watched, steps)
 
 
-def _plan_for(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _plan_for(
+    conn: ClientState, batches: KeyspaceBatches, request: Request
+) -> CommandPlan | scripting.ScriptCall:
     """Translate a command that was queued in MULTI into Raft operations and a reply formatter.
 
     A command that needs no data, such as PING, is run at once. It gets no operations and a fixed
-    reply, and so does an invalid command.
+    reply, and so does an invalid command. A script is only validated.
     """
     command = conn.server.find_command(request[0])
     assert command is not None
     try:
+        if command.key_count_index:
+            return scripting.parse_call(conn, request)
         build = atomic.PLANS.get(command.name)
         if build is not None:
             return build(conn, batches, request)
@@ -238,7 +248,7 @@ class _RunningTransaction:
             return
         offset = len(self._guards)
         if any(isinstance(result, ConditionFailed) for result in results[:offset]):
-            self._finish(NULL_ARRAYS[self._conn.protocol])
+            self._finish(replies.NULL_ARRAYS[self._conn.protocol])
             return
         rejection = next(
             (r for r in results if isinstance(r, InvalidOperation) and r.whole_batch), None

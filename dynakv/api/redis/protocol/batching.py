@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
@@ -382,6 +383,19 @@ class ExecuteBatch(Batch):
         except Exception as error:  # noqa: BLE001
             log_fault("replying to a Redis command", error)
             self._aborts[index]()
+
+
+class CopyBatch(ExecuteBatch):
+    """A batch for one RENAME, COPY or script, which is exempt from the size limit for values.
+
+    Its values come from the same keyspace, where APPEND may have grown them beyond that limit.
+    """
+
+    __slots__ = ()
+
+    def build_request(self) -> ExecuteRequest:
+        """Build the node request, with the flag that exempts it from the value size limit."""
+        return replace(super().build_request(), copies_values=True)
 
 
 class KeyspaceBatches:

@@ -15,12 +15,13 @@ from random import Random
 from typing import Final, Protocol
 
 from dynakv import limits
+from dynakv.api.redis.lua.runtime import ScriptRuntime
 from dynakv.api.redis.protocol.batching import BatchScheduler, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.cursors import CursorCache
 from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.api.redis.protocol.memory import requests_bytes
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import CommandError, printable
+from dynakv.api.redis.protocol.replies import CommandError, parse_integer, printable
 from dynakv.core.auth.rights import Rights
 from dynakv.core.caller import Caller
 from dynakv.core.statemachine.commands import Condition
@@ -45,7 +46,7 @@ class CommandKind(Enum):
     LOCAL: The command sends no request to the node, and runs immediately.
 
     KEYED: The command names its keys, and waits for earlier commands that conflict with it on one
-    of them (`ordering.py`).
+    of them (`ordering.py`). A script that names no keys runs as a barrier instead.
 
     BARRIER: The command may read or change anything. It waits for all earlier commands, and all
     later commands wait for it.
@@ -86,6 +87,8 @@ class Command:
     first_key: int = 0
     last_key: int = 0
     key_step: int = 0
+    # For EVAL, the position of the argument that gives the number of keys, which follow it.
+    key_count_index: int = 0
     support: Support = Support.YES
     immediate: bool = False  # runs at once between MULTI and EXEC, and is not queued
     # The arity of each subcommand, which includes the name of the command itself.
@@ -93,6 +96,13 @@ class Command:
 
     def keys(self, request: Request) -> Sequence[bytes]:
         """Return the keys of a request. The caller must have checked the request's arity."""
+        if self.key_count_index:
+            start = self.key_count_index + 1
+            try:
+                count = parse_integer(request[self.key_count_index])
+            except CommandError:
+                return ()
+            return request[start : start + count] if 0 < count <= len(request) - start else ()
         if self.first_key == self.last_key:
             # The command has at most one key, and some subcommands (OBJECT HELP) omit it.
             return (request[self.first_key],) if 0 < self.first_key < len(request) else ()
@@ -231,7 +241,7 @@ class LoginState(Protocol):
     def rights(self) -> Rights | Failure:
         """Return the user's current rights."""
 
-    def check(self, command: Command, request: Request) -> Failure | None:
+    def check(self, command: Command, request: Request, keyspace: str = "") -> Failure | None:
         """Audit and return the denial of a request with a valid number of arguments, if any."""
 
     def deny(self, operation: str, failure: Failure, keyspace: str | None = None) -> Failure:
@@ -317,6 +327,7 @@ class ServerState(Protocol):
     commands: dict[bytes, Command]  # by name in upper and in lower case
     cursors: CursorCache
     cursor_searches: CursorCache
+    scripts: ScriptRuntime
     value_bytes_max: int
     clock_offset_ms_max: int
     wall_ms: Callable[[], int]

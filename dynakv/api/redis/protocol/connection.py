@@ -427,7 +427,9 @@ class Connection(asyncio.Protocol):
                 self._reply(replies.QUEUED)
             else:
                 self._reject(error)
-        elif command.kind is CommandKind.KEYED:
+        elif command.kind is CommandKind.KEYED and (
+            not command.key_count_index or command.keys(request)
+        ):
             self.run_keyed(command, request)
         elif command.kind is CommandKind.LOCAL:
             self._run_local(command, request)

@@ -121,8 +121,12 @@ class ConnectionLogin:
         prefixes = rights.prefixes(permission, self._conn.batches.keyspace)
         return prefixes == (b"",) or all(len(r) > 1 and r[1].startswith(prefixes) for r in requests)
 
-    def check(self, command: Command, request: Request) -> Failure | None:
-        """Audit and return the denial of a request with a valid number of arguments, if any."""
+    def check(self, command: Command, request: Request, keyspace: str = "") -> Failure | None:
+        """Audit and return the denial of a request with a valid number of arguments, if any.
+
+        A running script passes its `keyspace`, because its connection may have selected another one
+        or begun a transaction in the meantime.
+        """
         requirement = requirement_of(command, request)
         if requirement is Requirement.NOTHING:
             return None
@@ -132,13 +136,18 @@ class ConnectionLogin:
         if requirement is None:
             reason = f"the command {command.name} declares no permission, which is a bug in DynaKV"
             return self.deny(command.name, Failure(ErrorKind.DENIED, reason))
-        if queued is not None and queued.changes_keyspace and not command.immediate:
+        if (
+            not keyspace
+            and queued is not None
+            and queued.changes_keyspace
+            and not command.immediate
+        ):
             return None  # The keyspace is not known yet. EXEC checks every command again.
         for permission, keys in list_checks(requirement, command, request):
-            keyspace = None if keys is None else self._conn.batches.keyspace
-            failure = rights.check(permission, keyspace, (b"",) if keys is None else keys)
+            scope = None if keys is None else keyspace or self._conn.batches.keyspace
+            failure = rights.check(permission, scope, (b"",) if keys is None else keys)
             if failure is not None:
-                return self.deny(command.name, failure, keyspace)
+                return self.deny(command.name, failure, scope)
         return None
 
     def deny(self, operation: str, failure: Failure, keyspace: str | None = None) -> Failure:

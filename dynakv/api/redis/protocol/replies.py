@@ -21,6 +21,7 @@ ZERO: Final = b":0\r\n"
 ONE: Final = b":1\r\n"
 EMPTY_ARRAY: Final = b"*0\r\n"
 NULLS: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
+NULL_ARRAYS: Final = {2: b"*-1\r\n", 3: b"_\r\n"}
 
 # Precomputed headers for short bulk strings. Most values are short, and a lookup takes a third of
 # the time of formatting.

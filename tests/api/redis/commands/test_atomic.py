@@ -78,7 +78,6 @@ def test_cross_group_and_unsupported_commands_explain_their_rejection(raft: Raft
         "GETDEL {t}k",
         "SETNX {t}new 1",
         "RENAME {t}k {t}l",
-        "EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 {t}k v",
     ],
 )
 def test_a_command_whose_result_is_lost_has_an_unknown_outcome(

@@ -1,185 +1,251 @@
-"""Tests of EVAL, EVALSHA and SCRIPT, which support only the scripts of redis-py's Lock."""
+"""Tests of EVAL, EVALSHA and SCRIPT, with real worker processes and a fake node."""
 
 import asyncio
-import hashlib
-from collections.abc import Callable
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
-import redis.asyncio.lock
+import redis.asyncio
 import redis.exceptions
-import redis.lock
 
+from dynakv import limits
 from dynakv.api.redis import server as redis_server
-from dynakv.api.redis.commands import scripting
-from dynakv.core.caller import Caller
-from dynakv.node.messages.client import ClientRequest, ClientResponse, ExpireRequest
+from dynakv.api.redis.lua.cache import script_sha
+from dynakv.core.record import effective_expiry_ms
+from dynakv.core.statemachine.commands import Delete, Expire, Operation, Put
+from dynakv.node.messages.client import ExecuteRequest
 from tests.support.redis import Client
-from tests.support.redis_raft import FakeRaftNode, RaftHarness
+from tests.support.redis_scripts import (
+    AutoRespondingNode,
+    ScriptServer,
+    SocketClient,
+    real_redis,
+    script_server,
+)
 
-RELEASE = scripting.RELEASE.decode()
-EXTEND = scripting.EXTEND.decode()
-REACQUIRE = scripting.REACQUIRE.decode()
-NEWER_EXTEND = scripting.NEWER_EXTEND.decode()
-NEWER_REACQUIRE = scripting.NEWER_REACQUIRE.decode()
+INCREMENT = (
+    "local n = redis.call('GET', KEYS[1]) or 0 redis.call('SET', KEYS[1], n + 1) return n + 1"
+)
+# Each script runs with the keys {t}a and {t}b, of which only the first has a value, and the
+# arguments x and 5. SHA stands for the script's hash. The replies are those of Redis 7.0.
+AT = " script: SHA, on @user_script:1.\r\n"
+REPLIES = {
+    "return {KEYS[2], ARGV[1], #ARGV}": "*3\r\n$4\r\n{t}b\r\n$1\r\nx\r\n:2\r\n",
+    "return": "$-1\r\n",
+    "return {true, false, 3.9, -3.9, -0.5, nil, 1}": "*5\r\n:1\r\n$-1\r\n:3\r\n:-3\r\n:0\r\n",
+    "return 2^53": ":9007199254740992\r\n",
+    "return {{{}}, {ok='a'}, {err='b'}}": "*3\r\n*1\r\n*0\r\n+a\r\n-b\r\n",
+    "return redis.status_reply('a\\nb')": "+a b\r\n",
+    "return redis.error_reply('MY fault')": "-MY fault\r\n",
+    "return redis.error_reply('fault')": "-ERR fault\r\n",
+    "return redis.sha1hex('')": "$40\r\nda39a3ee5e6b4b0d3255bfef95601890afd80709\r\n",
+    "return redis.call('set', KEYS[2], 1).ok": "$2\r\nOK\r\n",
+    "return redis.call('MGET', unpack(KEYS))": "*2\r\n$4\r\nword\r\n$-1\r\n",
+    "return redis.call('GET', KEYS[2]) == false": ":1\r\n",
+    "return redis.call('GETSET', '{t}a', 1)": "$4\r\nword\r\n",
+    "redis.call('SET', KEYS[2], 0.5) return redis.call('APPEND', KEYS[2], 1e15)": ":19\r\n",
+    "redis.call('DEL', KEYS[1]) return redis.call('INCRBY', KEYS[1], ARGV[2])": ":5\r\n",
+    "redis.call('EXPIRE', KEYS[1], 500) return redis.call('EXPIRE', KEYS[1], 9, 'GT')": ":0\r\n",
+    "return redis.call('SET', KEYS[1], 1, 'NX')": "$-1\r\n",
+    "return redis.pcall('INCR', KEYS[1])": "-ERR value is not an integer or out of range\r\n",
+    "redis.call('INCR', KEYS[1])": "-ERR value is not an integer or out of range" + AT,
+    "return select(2, pcall(redis.call, 'SET', 'a', 1, 'X'))": "$16\r\nERR syntax error\r\n",
+    "redis.call('GET')": "-ERR Wrong number of args calling Redis command from script" + AT,
+    "redis.call('GET', {})": "-ERR Lua redis lib command arguments must be strings or integers"
+    + AT,
+    "error('fault')": "-ERR user_script:1: fault" + AT,
+    "error({err='MY fault'})": "-MY fault" + AT,
+    "return x": "-ERR user_script:1: Script attempted to access nonexistent global variable 'x'"
+    + AT,
+    "x = 1": "-ERR user_script:1: Attempt to modify a readonly table" + AT,
+    "return +": "-ERR Error compiling script (new function): user_script:1: unexpected symbol near"
+    " '+'\r\n",
+    "#!lua flags=no-writes\nreturn redis.pcall('DEL', KEYS[1])": "-ERR Write commands are not"
+    " allowed from read-only scripts.\r\n",
+    "return cjson.encode({1, 0.5, 'a/\\n', {}, {k=true}, cjson.null})": "$34\r\n"
+    '[1,0.5,"a\\/\\n",{},{"k":true},null]\r\n',
+    """local t = cjson.decode('{"a":[2,null,"b"]}').a return {t[1], t[2] == cjson.null, t[3]}""": (
+        "*3\r\n:2\r\n:1\r\n$1\r\nb\r\n"
+    ),
+    "return (pcall(cjson.decode, '{'))": "$-1\r\n",
+}
+
+
+@pytest.fixture(scope="module")
+def shared_server() -> Iterator[ScriptServer]:
+    with script_server() as server:
+        yield server
 
 
 @pytest.fixture
-def raft() -> RaftHarness:
-    return RaftHarness()
+def server(shared_server: ScriptServer) -> ScriptServer:
+    shared_server.reset()
+    return shared_server
 
 
-@pytest.fixture
-def holder(raft: RaftHarness) -> Client:
-    """A client that holds a lock for 10 s, with the token `me`."""
-    client = raft.client()
-    assert client.call("SET lock me NX PX 10000") == b"OK"
-    return client
+def check_replies(client: SocketClient) -> None:
+    for source, reply in REPLIES.items():
+        client.call("MSET", "{t}a", "word", "{t}b", "")
+        client.call("DEL", "{t}b")
+        expected = reply.encode().replace(b"SHA", script_sha(source.encode()))
+        assert client.call_raw("EVAL", source, 2, "{t}a", "{t}b", "x", 5) == expected, source
 
 
-@pytest.mark.parametrize("lock", [redis.lock.Lock, redis.asyncio.lock.Lock])
-def test_the_hashes_match_the_scripts_of_the_installed_redis_py(lock: type) -> None:
-    texts = {
-        "LUA_RELEASE_SCRIPT": [RELEASE],
-        "LUA_EXTEND_SCRIPT": [EXTEND, NEWER_EXTEND],
-        "LUA_REACQUIRE_SCRIPT": [REACQUIRE, NEWER_REACQUIRE],
-    }
-    for name, known in texts.items():
-        assert hashlib.sha1(getattr(lock, name).encode()).hexdigest() in known, name
+def test_scripts_give_the_expected_replies(server: ScriptServer) -> None:
+    check_replies(server.client)
 
 
-def test_only_the_holder_releases_a_lock(raft: RaftHarness, holder: Client) -> None:
-    assert holder.call("SET lock other NX PX 10000") is None
-    assert holder.call(f"EVALSHA {RELEASE} 1 lock other") == 0
-    assert raft.raft_node.value(b"lock") == b"me"
-    assert holder.call(f"evalsha {RELEASE.upper()} 1 lock me") == 1
-    assert raft.raft_node.value(b"lock") is None
-    assert holder.call(f"EVALSHA {RELEASE} 1 lock me") == 0
+@pytest.mark.slow
+def test_the_expected_replies_are_those_of_redis() -> None:
+    with real_redis() as client:
+        check_replies(client)
 
 
-def test_only_the_holder_reacquires_a_lock(raft: RaftHarness, holder: Client) -> None:
-    raft.sleep(9_000)
-    assert holder.call(f"EVALSHA {REACQUIRE} 1 lock other 10000") == 0
-    assert holder.call(f"EVALSHA {REACQUIRE} 1 lock me 10000") == 1
-    assert holder.call("PTTL lock") == 10_000
-    raft.sleep(10_001)
-    assert holder.call(f"EVALSHA {REACQUIRE} 1 lock me 10000") == 0
-
-
-def test_a_lock_is_extended_from_now_or_from_its_expiry(raft: RaftHarness, holder: Client) -> None:
-    raft.sleep(1_000)
-    assert holder.call(f"EVALSHA {EXTEND} 1 lock me 5000 0") == 1
-    assert holder.call("PTTL lock") == 14_000
-    assert holder.call(f"EVALSHA {EXTEND} 1 lock me 5000 1") == 1
-    assert holder.call("PTTL lock") == 5_000
-    for replaces in (0, 1):
-        assert holder.call(f"EVALSHA {EXTEND} 1 lock other 5000 {replaces}") == 0
-        assert holder.call(f"EVALSHA {EXTEND} 1 none me 5000 {replaces}") == 0
-    holder.call("PERSIST lock")
-    for replaces in (0, 1):
-        assert holder.call(f"EVALSHA {EXTEND} 1 lock me 5000 {replaces}") == 0
-    assert holder.call("PTTL lock") == -1
-
-
-def test_the_newer_scripts_work_alike_but_never_delete_a_lock(
-    raft: RaftHarness, holder: Client
-) -> None:
-    raft.sleep(1_000)
-    for command in ("{0} 1 lock me -9000 0", "{0} 1 lock me 0 1", "{1} 1 lock me 0"):
-        script = command.format(NEWER_EXTEND, NEWER_REACQUIRE)
-        assert holder.call(f"EVALSHA {script}") == 1
-        assert holder.call("PTTL lock") == 9_000
-        assert holder.call(f"EVALSHA {script.replace(' me ', ' other ')}") == 0
-    assert holder.call(f"EVALSHA {NEWER_EXTEND} 1 lock me 5000 0") == 1
-    assert holder.call("PTTL lock") == 14_000
-    assert holder.call(f"EVALSHA {NEWER_EXTEND} 1 lock me 5000 1") == 1
-    assert holder.call(f"EVALSHA {NEWER_REACQUIRE} 1 lock me 6000") == 1
-    assert holder.call("PTTL lock") == 6_000
-    assert holder.call(f"EVALSHA {EXTEND} 1 lock me -6000 0") == 1  # the older script deletes it
-    assert holder.call("EXISTS lock") == 0
-
-
-def test_a_lock_that_another_client_acquired_is_not_extended(
-    raft: RaftHarness, holder: Client
-) -> None:
-    other = raft.client()
-    holder.send_all(f"EVALSHA {EXTEND} 1 lock me 5000 0")
-    raft.run_callbacks()
-    raft.node.respond()
-    other.send_all("SET lock other PX 10000")
-    raft.run_callbacks()
-    while raft.node.waiting:
-        raft.node.respond(len(raft.node.waiting) - 1)  # the other client's write comes first
-        raft.run_callbacks()
-    assert holder.replies() == [0]
-    assert raft.raft_node.value(b"lock") == b"other"
-
-
-def test_a_lock_reacquired_concurrently_is_extended_from_its_new_expiry(
-    raft: RaftHarness, holder: Client
-) -> None:
-    holder.send_all(f"EVALSHA {EXTEND} 1 lock me 5000 0")
-    raft.run_callbacks()
-    raft.node.respond()
-    raft.raft_node.groups.answer(ExpireRequest("default", [b"lock"], [60_000]))
-    raft.run()
-    assert holder.replies() == [1]
-    assert holder.call("PTTL lock") == 65_000
-
-
-def test_scripts_are_recognised_by_their_source_too(holder: Client) -> None:
-    text = redis.lock.Lock.LUA_RELEASE_SCRIPT.encode()
-    assert holder.call([b"SCRIPT", b"LOAD", text]) == scripting.RELEASE
-    assert holder.call([b"EVAL", text, b"1", b"lock", b"other"]) == 0
-    assert holder.call([b"EVAL", text, b"1", b"lock", b"me"]) == 1
-    assert holder.call([b"SCRIPT", b"EXISTS", scripting.EXTEND, b"x"]) == [1, 0]
-    assert holder.call("SCRIPT FLUSH") == b"OK"
-    assert holder.call([b"SCRIPT", b"EXISTS", scripting.EXTEND]) == [1]
+def test_scripts_are_loaded_and_flushed(server: ScriptServer) -> None:
+    call, sha = server.client.call, script_sha(b"return 1")
+    assert call("SCRIPT", "FLUSH") == b"OK"
+    assert call("EVALSHA", sha, 0).startswith("NOSCRIPT")
+    assert call("SCRIPT", "LOAD", "return 1") == sha
+    assert call("SCRIPT", "EXISTS", sha.upper(), "other") == [1, 0]
+    assert call("EVALSHA", sha.upper(), 0) == call("EVALSHA_RO", sha, 0) == 1
+    assert call("SCRIPT", "LOAD", "return +").startswith("ERR Error compiling")
+    assert call("EVAL", "return 2", 0) == call("EVALSHA", script_sha(b"return 2"), 0) == 2
+    assert call("COMMAND", "GETKEYS", "EVAL", "x", 2, "a", "b", "c") == [b"a", b"b"]
 
 
 @pytest.mark.parametrize(
-    ("command", "text"),
+    ("request_", "error"),
     [
-        ("EVAL return", "ERR wrong number of arguments for 'eval' command"),
-        ("EVAL return 0", "ERR Lua scripts are not supported"),
-        ("EVALSHA abc 0", "NOSCRIPT No matching script. Please use EVAL."),
-        ("SCRIPT LOAD return", "ERR Lua scripts are not supported"),
-        ("SCRIPT LOAD", "ERR wrong number of arguments for 'script|load' command"),
-        ("SCRIPT EXISTS", "ERR wrong number of arguments for 'script|exists' command"),
-        ("SCRIPT KILL", "ERR unknown subcommand 'KILL'"),
-        (f"EVALSHA {RELEASE} x lock me", "ERR value is not an integer or out of range"),
-        (f"EVALSHA {RELEASE} -1 lock", "ERR Number of keys can't be negative"),
-        (f"EVALSHA {RELEASE} 3 lock me", "ERR Number of keys can't be greater than"),
-        (f"EVALSHA {RELEASE} 0 lock", "ERR this script takes 1 key"),
-        (f"EVALSHA {RELEASE} 1 lock", "ERR this script takes 1 arguments, not 0"),
-        (f"EVALSHA {REACQUIRE} 1 lock me x", "ERR value is not an integer or out of range"),
+        (["EVAL", "return", "x"], "ERR value is not an integer"),
+        (["EVAL", "return", -1], "ERR Number of keys can't be negative"),
+        (["EVAL", "return", 2, "a"], "ERR Number of keys can't be greater"),
+        (["EVAL", " " * (limits.redis.SCRIPT_BYTES_MAX + 1), 0], "ERR the script has"),
+        (["EVAL", "#!python", 0], "ERR Unexpected engine"),
+        (["EVAL", "return", 4, *"abcd"], "CROSSSLOT"),
+        (["EVAL", "for i = 1, 9 do redis.pcall('SET', i, i) end", 0], "CROSSSLOT"),
+        (
+            ["EVAL", "for i = 1, 501 do redis.pcall('SET', '{t}' .. i, i) end", 0],
+            "ERR a script can",
+        ),
+        (
+            ["EVAL", "for i = 1, 3 do redis.call('SETRANGE', '{t}' .. i, 6e6, 1) end", 0],
+            "ERR the values",
+        ),
+        (["EVAL", "redis.call('FLUSHALL')", 0], "ERR This Redis command is not allowed"),
+        (["EVAL", "redis.call('SELECT', 1)", 0], "ERR This Redis command is not allowed"),
+        (["EVAL", "redis.call('HGET', 'a', 'b')", 0], "ERR Unknown Redis command"),
+        (["EVAL_RO", "redis.call('SET', 'a', 1)", 0], "ERR Write commands are not allowed"),
     ],
 )
-def test_unknown_scripts_and_invalid_arguments_are_rejected(
-    holder: Client, command: str, text: str
+def test_an_invalid_script_writes_nothing(
+    server: ScriptServer, request_: list[Any], error: str
 ) -> None:
-    assert holder.error(command).startswith(text)
+    assert server.client.call(*request_).startswith(error)
+    assert server.client.call("DBSIZE") == 0
 
 
-def test_leaderless_keyspaces_have_no_locks(client: Client) -> None:
-    assert "it needs a Raft keyspace" in client.error(f"EVALSHA {RELEASE} 1 lock me")
-    assert client.error("EVALSHA abc 1 lock me").startswith("NOSCRIPT")
+def test_a_leaderless_keyspace_rejects_scripts(client: Client) -> None:
+    assert "it needs a Raft keyspace" in client.error("EVAL return 0")
 
 
-# --- redis-py itself -------------------------------------------------------------------------
+def test_the_writes_before_an_error_are_applied(server: ScriptServer) -> None:
+    assert "fault" in server.client.call("EVAL", "redis.call('SET', 'k', 1) error('fault')", 0)
+    assert server.client.call("GET", "k") == b"1"
 
 
-class AutoRespondingNode(FakeRaftNode):
-    """A fake node that responds in the next event loop iteration."""
+def test_a_script_can_grow_a_value_beyond_the_limit_of_set(server: ScriptServer) -> None:
+    assert server.client.call("EVAL", "return redis.call('SETRANGE', 'k', 2e6, 1)", 0) == 2_000_001
+    assert server.client.call("STRLEN", "k") == 2_000_001
 
-    def submit(
-        self, message: ClientRequest, answer: Callable[[ClientResponse], None], caller: Caller
-    ) -> bool:
-        asyncio.get_running_loop().call_soon(self._answer, message, answer)
-        return True
 
-    def _answer(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> None:
-        for part in self.groups.answer(message):
-            answer(part)
+def test_expiries_count_from_the_commit_on_the_clock_of_the_group(server: ScriptServer) -> None:
+    call, now_ms = server.client.call, server.node.groups.now_ms
+    server.clock_offset_ms = 60_000
+    call("SET", "{t}kept", 1, "PX", 3_000)
+    call("MSET", "{t}changed", 1, "{t}absolute", 1)
+    source = """
+        redis.call('SET', '{t}new', 1, 'PX', 1000)
+        redis.call('PEXPIRE', '{t}changed', 2000)
+        redis.call('PEXPIREAT', '{t}absolute', ARGV[1])
+        return {redis.call('INCR', '{t}new'), redis.call('INCR', '{t}kept')}"""
+    assert call("EVAL", source, 0, now_ms + 90_000) == [2, 2]
+    for key, ttl_ms in {"new": 1_000, "changed": 2_000, "kept": 3_000, "absolute": 90_000}.items():
+        record = server.node.groups.find("default", b"{t}" + key.encode())
+        assert record is not None
+        assert effective_expiry_ms(record) == now_ms + ttl_ms, key
+
+
+@pytest.mark.parametrize(
+    ("ending", "change", "reply"),
+    [
+        ("redis.call('SET', '{t}c', 1) return a", Put(b"{t}a", b"2"), b"2"),
+        ("redis.call('SET', '{t}c', 1) return b", Put(b"{t}b", b"2"), b"2"),
+        ("return a", Delete(b"{t}a"), None),
+        ("return redis.call('TTL', '{t}a') > 0", Expire(b"{t}a", 99_000), 1),
+        ("assert(b) return b", Put(b"{t}b", b"2"), b"2"),
+        ("while not b do a = a .. a end return b", Put(b"{t}b", b"2"), b"2"),
+    ],
+)
+def test_a_script_runs_again_if_a_key_changes_before_the_commit(
+    server: ScriptServer, ending: str, change: Operation, reply: object
+) -> None:
+    server.client.call("SET", "{t}a", 1)
+    server.node.before_execute.append(ExecuteRequest("default", [(change,)]))
+    source = f"local a, b = redis.call('GET', KEYS[1]), redis.call('GET', '{{t}}b') {ending}"
+    assert server.client.call("EVAL", source, 1, "{t}a") == reply
+
+
+def test_a_script_does_not_run_again_after_an_unknown_outcome(server: ScriptServer) -> None:
+    server.node.loses_results = True
+    assert server.client.call("EVAL", INCREMENT, 1, "n").startswith("UNKNOWNOUTCOME")
+    assert server.node.value(b"n") == b"1"
+
+
+def test_a_script_that_cannot_finish_in_time_does_nothing(
+    server: ScriptServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.redis, "SCRIPT_TIMEOUT_MS", 50)
+    reply = server.client.call("EVAL", "while true do redis.call('INCR', 'n') end", 0)
+    assert reply.startswith("OVERLOADED the script did not finish")
+    assert server.node.value(b"n") is None
+
+
+def test_scripts_on_one_key_do_not_conflict_on_one_node(server: ScriptServer) -> None:
+    clients = [server.connect() for _ in range(10)]
+    for client in clients:
+        client.send("EVAL", INCREMENT, 1, "n")
+    assert sorted(client.receive() for client in clients) == [*range(1, 11)]
+    assert sum(isinstance(request, ExecuteRequest) for request in server.node.requests) == 10
+
+
+def test_pipelined_commands_see_the_writes_of_a_script(server: ScriptServer) -> None:
+    replies = server.client.pipeline(
+        ["SET", "n", 1],
+        ["EVAL", INCREMENT, 1, "n"],
+        ["EVAL", "return redis.call('INCR', 'n')", 0],
+        ["GET", "n"],
+    )
+    assert replies == [b"OK", 2, 3, b"3"]
+
+
+def test_a_transaction_can_contain_scripts(server: ScriptServer) -> None:
+    queued: list[list[object]] = [
+        ["SET", "{t}n", 1],
+        ["EVAL", INCREMENT, 1, "{t}n"],
+        ["EVALSHA", "unknown", 0],
+        ["SETNX", "{t}n", 9],
+        ["INCR", "{t}n"],
+        ["SCRIPT", "EXISTS", "unknown"],
+    ]
+    client = server.client
+    client.call("WATCH", "{t}watched")
+    results = client.pipeline(["MULTI"], *queued, ["EXEC"])[-1]
+    assert str(results.pop(2)).startswith("NOSCRIPT")
+    assert results == [b"OK", 2, 0, 3, [0]]
+    client.call("WATCH", "{t}watched")
+    client.call("SET", "{t}watched", 1)
+    assert client.pipeline(["MULTI"], ["EVAL", INCREMENT, 1, "{t}n"], ["EXEC"])[-1] is None
+    assert client.call("GET", "{t}n") == b"3"
 
 
 def test_redis_py_locks_and_transactions_work() -> None:

@@ -25,8 +25,8 @@ def test_no_command_is_both_supported_and_unsupported() -> None:
 
 def test_each_command_has_the_handler_that_its_kind_requires() -> None:
     for command in table.CATALOG.values():
-        assert (command.local is None) is not (command.start is None)
-        assert (command.kind is CommandKind.LOCAL) is (command.local is not None), command.name
+        assert command.local is not None or command.start is not None
+        assert (command.kind is CommandKind.LOCAL) is (command.start is None), command.name
         assert bool(command.first_key) is bool(command.key_step), command.name
 
 

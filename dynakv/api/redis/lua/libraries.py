@@ -1,0 +1,80 @@
+"""The parts of a script's environment that Python implements: `cjson` and `redis.sha1hex`.
+
+`sandbox.lua` wraps these functions. They return only bytes, numbers, booleans and Lua values,
+because any other result would give the script a Python object.
+
+The formats are those of Lua CJSON 2.1 with its default settings, which Redis includes.
+"""
+
+import json
+import math
+from collections.abc import Callable
+from hashlib import sha1
+from typing import Any, Final
+
+from lupa.lua51 import lua_type
+
+from dynakv import limits
+
+# CJSON rejects an array that is longer than this if more than half of its elements are nil.
+_SPARSE_ARRAY_LENGTH_MAX: Final = 10
+
+
+def _sha1hex(data: bytes) -> bytes:
+    return sha1(data, usedforsecurity=False).hexdigest().encode()
+
+
+def _encode_json(value: Any, depth: int = 1) -> bytes:
+    if value is None or lua_type(value) == "userdata":  # `cjson.null` is the only userdata.
+        return b"null"
+    if isinstance(value, bool):
+        return b"true" if value else b"false"
+    if isinstance(value, int | float):
+        if not math.isfinite(value):
+            raise ValueError("Cannot serialise number: must not be NaN or Inf")
+        return b"%.14g" % value
+    if isinstance(value, bytes):
+        text = json.dumps(value.decode("latin-1"), ensure_ascii=False)
+        return text.replace("/", "\\/").replace("\x7f", "\\u007f").encode("latin-1")
+    if lua_type(value) != "table":
+        raise ValueError(f"Cannot serialise {lua_type(value)}: type not supported")
+    if depth > limits.redis.SCRIPT_NESTING_MAX:
+        raise ValueError(f"Cannot serialise, excessive nesting ({depth})")
+    return _encode_table(list(value.items()), depth + 1)
+
+
+def _encode_table(items: list[tuple[Any, Any]], depth: int) -> bytes:
+    if items and all(type(key) is int and key > 0 for key, _ in items):
+        elements = dict(items)
+        length = max(elements)
+        if length > max(_SPARSE_ARRAY_LENGTH_MAX, 2 * len(items)):
+            raise ValueError("Cannot serialise table: excessively sparse array")
+        return b"[%b]" % b",".join(_encode_json(elements.get(i + 1), depth) for i in range(length))
+    members = []
+    for key, value in items:
+        if type(key) not in (bytes, int, float):
+            raise ValueError("Cannot serialise table: table key must be a number or string")
+        name = key if isinstance(key, bytes) else b"%.14g" % key
+        members.append(b"%b:%b" % (_encode_json(name), _encode_json(value, depth)))
+    return b"{%b}" % b",".join(members)
+
+
+def _decode_json(text: bytes, create_table: Callable[[], Any], null: object) -> object:
+    def convert(value: object) -> object:
+        if isinstance(value, str):
+            return value.encode(errors="surrogateescape")
+        if not isinstance(value, list | dict):
+            return null if value is None else value
+        table = create_table()
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value, 1):
+            table[convert(key)] = convert(item)
+        return table
+
+    return convert(json.loads(text.decode(errors="surrogateescape"), parse_int=float, strict=False))
+
+
+FUNCTIONS: Final[dict[bytes, Callable[..., object]]] = {
+    b"sha1hex": _sha1hex,
+    b"encode_json": _encode_json,
+    b"decode_json": _decode_json,
+}
