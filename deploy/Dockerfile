@@ -27,8 +27,8 @@ ENV PATH=/opt/dynakv/bin:$PATH \
 USER 10001:10001
 WORKDIR /var/lib/dynakv
 VOLUME /var/lib/dynakv
-# The ports for gRPC clients, for peers, and for HTTP if DYNAKV__LISTEN__HTTP is set.
-EXPOSE 50051 50151 8081
+# The ports for gRPC clients, for peers, and for HTTP and Redis if those listeners are on.
+EXPOSE 50051 50151 8081 6379
 # SIGTERM makes the node drain. See "Stopping a node" in deploy/README.md.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=20s --retries=3 \

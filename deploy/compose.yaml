@@ -6,13 +6,13 @@
 #     docker compose -f deploy/compose.yaml cp n1:/run/dynakv/admin.password .
 #     export DYNAKV_CA_FILE=ca.crt DYNAKV_USER=admin DYNAKV_PASSWORD_FILE=admin.password
 #     curl --cacert ca.crt https://localhost:8081/health
+#     REDISCLI_AUTH=$(cat admin.password) redis-cli --tls --cacert ca.crt --user admin ping
 #
 # The member list is used only for the first start, and must be the same on all nodes. To add nodes
 # later, see deploy/README.md.
 #
-# Each node advertises its host name from that list to clients. A token-aware client outside the
-# container network therefore needs the line "127.0.0.1 n1 n2 n3" in /etc/hosts. For the same
-# reason, each node has its own client port, which is the same inside and outside its container.
+# Each node advertises the ports that are published on the host. A client in another container
+# cannot use those, so give it all three endpoints: n1:50051,n2:50052,n3:50053. See docs/networking.md.
 
 name: dynakv
 
@@ -81,9 +81,14 @@ services:
       DYNAKV__NODE__ID: n1
       DYNAKV__LISTEN__CLIENT: 0.0.0.0:50051
       DYNAKV__LISTEN__HTTP: 0.0.0.0:8081
+      DYNAKV__LISTEN__REDIS: 0.0.0.0:6379
+      DYNAKV__LISTEN__ADVERTISE_CLIENT: 127.0.0.1:50051
+      DYNAKV__LISTEN__ADVERTISE_HTTP: 127.0.0.1:8081
+      DYNAKV__LISTEN__ADVERTISE_REDIS: 127.0.0.1:6379
     ports:
       - 127.0.0.1:50051:50051
       - 127.0.0.1:8081:8081
+      - 127.0.0.1:6379:6379
     volumes:
       - n1:/var/lib/dynakv
       - n1-audit:/var/log/dynakv
@@ -96,9 +101,14 @@ services:
       DYNAKV__NODE__ID: n2
       DYNAKV__LISTEN__CLIENT: 0.0.0.0:50052
       DYNAKV__LISTEN__HTTP: 0.0.0.0:8082
+      DYNAKV__LISTEN__REDIS: 0.0.0.0:6380
+      DYNAKV__LISTEN__ADVERTISE_CLIENT: 127.0.0.1:50052
+      DYNAKV__LISTEN__ADVERTISE_HTTP: 127.0.0.1:8082
+      DYNAKV__LISTEN__ADVERTISE_REDIS: 127.0.0.1:6380
     ports:
       - 127.0.0.1:50052:50052
       - 127.0.0.1:8082:8082
+      - 127.0.0.1:6380:6380
     volumes:
       - n2:/var/lib/dynakv
       - n2-audit:/var/log/dynakv
@@ -111,9 +121,14 @@ services:
       DYNAKV__NODE__ID: n3
       DYNAKV__LISTEN__CLIENT: 0.0.0.0:50053
       DYNAKV__LISTEN__HTTP: 0.0.0.0:8083
+      DYNAKV__LISTEN__REDIS: 0.0.0.0:6381
+      DYNAKV__LISTEN__ADVERTISE_CLIENT: 127.0.0.1:50053
+      DYNAKV__LISTEN__ADVERTISE_HTTP: 127.0.0.1:8083
+      DYNAKV__LISTEN__ADVERTISE_REDIS: 127.0.0.1:6381
     ports:
       - 127.0.0.1:50053:50053
       - 127.0.0.1:8083:8083
+      - 127.0.0.1:6381:6381
     volumes:
       - n3:/var/lib/dynakv
       - n3-audit:/var/log/dynakv

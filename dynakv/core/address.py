@@ -64,6 +64,11 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" or (_is_ip(host) and ipaddress.ip_address(host).is_loopback)
 
 
+def is_wildcard(host: str) -> bool:
+    """Return True for 0.0.0.0 and ::, which select all interfaces and name no machine."""
+    return _is_ip(host) and ipaddress.ip_address(host).is_unspecified
+
+
 def prefer_listed_address(listed: str, bound: str) -> bool:
     """Return True if a node should advertise its member-list address, not its listen address.
 

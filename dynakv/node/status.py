@@ -217,6 +217,7 @@ class ServerStatus(Struct, frozen=True):
     memory: MemoryStats = MemoryStats()
     load: RequestLoad = RequestLoad()
     tls: TlsStatus | None = None
+    advertised: dict[str, str] = {}  # The address that others should dial, by listener.
 
 
 def build_node_status(

@@ -57,6 +57,7 @@ class NodeReport(Struct, frozen=True):
     error: str  # The reason why a response is missing.
     problems: list[str]
     problem_kinds: list[str] = []  # The stable names of the problems that the node itself reports.
+    advertised: dict[str, str] = {}  # The address that others should dial, by listener.
     latency_ms: float | None = None
     rows_written: int | None = None
     database_bytes: int | None = None
@@ -234,6 +235,7 @@ def _add_statistics(
         report.error,
         report.problems,
         problem_kinds=_problem_kinds(status),
+        advertised=dict(sorted(status.advertised.items())),
         latency_ms=None if latency_ms is None else round(latency_ms, 2),
         rows_written=store.rows_written if store else None,
         database_bytes=store.database_bytes if store else None,

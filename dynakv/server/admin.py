@@ -46,14 +46,17 @@ class AdminService:
         shares: MemoryShares = DEFAULT_SHARES,
         *,
         last_salvage_ms: int = 0,
+        advertised: dict[str, str] | None = None,
     ) -> None:
         """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`.
 
         `shares` are the memory limits that the node and the disk were given. `last_salvage_ms`
-        is the Unix time at which the data directory was last salvaged, or 0.
+        is the Unix time at which the data directory was last salvaged, or 0. `advertised` has the
+        advertised address of each listener.
         """
         self.loop_lag = Histogram()  # `measure_loop_lag` fills it.
         self._last_salvage_ms = last_salvage_ms
+        self._advertised = advertised or {}
         self._shares = shares
         self._resources = resources or ListenerResources()
         self._node = node
@@ -82,6 +85,7 @@ class AdminService:
             memory,
             driver.request_load(),
             tls.status() if tls else None,
+            advertised=self._advertised,
         )
 
     def metrics(self) -> MetricsSnapshot:

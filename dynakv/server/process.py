@@ -51,6 +51,7 @@ from dynakv.security.encryption import PUBLIC_KEY, MasterKeys
 from dynakv.security.tls import NodeTls
 from dynakv.server import encryption, join, salvage, systemd
 from dynakv.server.admin import AdminService
+from dynakv.server.config.checks import find_unusable_advertised
 from dynakv.server.config.load import check_stored_mode, resume_at_stored_address
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
@@ -198,6 +199,24 @@ def _watch_store(
         cleanup.callback(start_task(encryption.follow_master_key(store, config.snapshots)).cancel)
 
 
+def _admin_service(
+    node: Node,
+    store: StorageEngine,
+    config: ServerConfig,
+    driver: Driver,
+    resources: ListenerResources,
+) -> AdminService:
+    return AdminService(
+        node,
+        store,
+        driver,
+        resources,
+        config.storage.memory_shares,
+        last_salvage_ms=0 if config.in_memory else last_salvage_ms(config.node.data_dir),
+        advertised=config.advertised_addresses,
+    )
+
+
 def _snapshot_service(store: StorageEngine, config: ServerConfig) -> SnapshotService | NoSnapshots:
     if not isinstance(store, Store):
         return NoSnapshots()
@@ -255,10 +274,7 @@ async def _serve_with(
     driver = Driver(node, store, slow_request_ms=config.timing.slow_request_ms)
     bounds = config.limits
     resources = ListenerResources(bounds.connections_max, bounds.memory_bytes_max, tls)
-    salvaged_ms = 0 if config.in_memory else last_salvage_ms(config.node.data_dir)
-    admin = AdminService(
-        node, store, driver, resources, config.storage.memory_shares, last_salvage_ms=salvaged_ms
-    )
+    admin = _admin_service(node, store, config, driver, resources)
     snapshots = _snapshot_service(store, config)
     async with AsyncExitStack() as cleanup:
         cleanup.callback(driver.halted.cancel)  # A closed store is not a failed disk.
@@ -439,7 +455,7 @@ def _node_config(config: ServerConfig) -> NodeConfig:
     timing = config.timing
     return NodeConfig(
         node_id=config.node_id,
-        client_address=_advertised_client_address(config),
+        client_address=config.advertised_addresses.get("client", ""),
         value_bytes_max=config.limits.value_bytes_max,
         cache_bytes_max=config.storage.memory_shares.row_cache_bytes,
         raft_memory_bytes_max=config.storage.memory_shares.raft_logs_bytes,
@@ -467,21 +483,10 @@ def _node_config(config: ServerConfig) -> NodeConfig:
     )
 
 
-def _advertised_client_address(config: ServerConfig) -> str:
-    """Return the client address that this node advertises, or "" if it is unknown.
-
-    A wildcard host such as 0.0.0.0 is replaced by the host of the advertised peer address.
-    """
-    host, port = parse_address(config.listen.client)
-    if host in ("0.0.0.0", "::"):  # noqa: S104 - only a comparison
-        if config.advertised is None:
-            return ""
-        host = parse_address(config.advertised)[0]
-    return format_address(host, port) if port else ""
-
-
 def _log_ready(config: ServerConfig, store: StorageEngine, driver: Driver, port: int) -> None:
     """Log the `ready` event, which scripts and tests wait for."""
+    for setting, reason in find_unusable_advertised(config):
+        log.warning("advertised_address_unusable", setting=setting, reason=reason)
     layout = driver.layout()
     log.info(
         "ready",
@@ -490,6 +495,7 @@ def _log_ready(config: ServerConfig, store: StorageEngine, driver: Driver, port:
         peer=config.peer_address,
         redis=config.listen.redis,
         http=config.listen.http,
+        advertised=config.advertised_addresses,
         data_dir=None if config.in_memory else str(config.node.data_dir),
         incarnation=f"{store.persisted.incarnation:016x}",
         starts=store.persisted.starts,

@@ -14,7 +14,6 @@ import pytest
 
 from dynakv import limits
 from dynakv.cli.demo import cluster
-from dynakv.server import process
 from dynakv.server.config.load import load
 from dynakv.server.config.schema import ServerConfig
 from tests.deploy.files import DEPLOY, assert_secure, compose, image_environment, instructions
@@ -53,26 +52,16 @@ def test_each_service_has_a_valid_config_with_its_own_node_id(
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_advertised_client_port_is_published_on_loopback(
+def test_every_listener_for_clients_advertises_its_port_on_the_loopback_of_the_host(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    published, _ = compose()["services"][service]["ports"]
-    host, outside, inside = published.split(":")
-    assert host == "127.0.0.1"
-    assert outside == inside
-    assert (
-        process._advertised_client_address(config(service, monkeypatch)) == f"{service}:{outside}"
-    )
-
-
-@pytest.mark.parametrize("service", SERVICES)
-def test_http_port_is_published_on_loopback_and_accepts_the_service_name(
-    service: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    _, published = compose()["services"][service]["ports"]
-    host, _, inside = published.split(":")
     settings = config(service, monkeypatch)
-    assert (host, settings.listen.http) == ("127.0.0.1", f"0.0.0.0:{inside}")
+    ports = compose()["services"][service]["ports"]
+    for name, published in zip(("client", "http", "redis"), ports, strict=True):
+        host, outside, inside = published.split(":")
+        assert host == "127.0.0.1"
+        assert getattr(settings.listen, name) == f"0.0.0.0:{inside}"
+        assert settings.advertised_addresses[name] == f"{host}:{outside}"
     assert service in settings.http_hosts
 
 
@@ -164,6 +153,8 @@ def test_entry_point_starts_a_healthy_cluster_with_the_services_settings(tmp_pat
                     "DYNAKV__CLUSTER__MEMBERS": plan.members(),
                     "DYNAKV__LISTEN__CLIENT": f"0.0.0.0:{node.client_port}",
                     "DYNAKV__LISTEN__HTTP": f"127.0.0.1:{node.http_port}",
+                    "DYNAKV__LISTEN__REDIS": f"127.0.0.1:{node.redis_port}",
+                    "DYNAKV__LISTEN__ADVERTISE_CLIENT": f"127.0.0.1:{node.client_port}",
                     "DYNAKV__NODE__DATA_DIR": str(tmp_path / service),
                 }
             )

@@ -447,6 +447,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
     return pb.GetNodeStatusResponse(
         node_id=header.node_id,
         version=__version__,
+        advertised=status.advertised,
         cluster_id=header.cluster_id,
         epoch=header.epoch,
         layout_digest=node.layout_digest,

@@ -158,6 +158,30 @@ ListenHttp = Annotated[
         help="Address for the HTTP API, the metrics and the dashboard. Default: disabled.",
     ),
 ]
+AdvertiseClient = Annotated[
+    str | None,
+    typer.Option(
+        "--advertise-client",
+        metavar="HOST:PORT",
+        help="Address that gRPC clients should dial, if it differs from --listen-client.",
+    ),
+]
+AdvertiseRedis = Annotated[
+    str | None,
+    typer.Option(
+        "--advertise-redis",
+        metavar="HOST:PORT",
+        help="Address that Redis clients should dial, if it differs from --listen-redis.",
+    ),
+]
+AdvertiseHttp = Annotated[
+    str | None,
+    typer.Option(
+        "--advertise-http",
+        metavar="HOST:PORT",
+        help="Address that HTTP clients should dial, if it differs from --listen-http.",
+    ),
+]
 PeerVia = Annotated[
     str | None,
     typer.Option(
@@ -256,6 +280,9 @@ def start(
     advertise: Advertise = None,
     listen_redis: ListenRedis = None,
     listen_http: ListenHttp = None,
+    advertise_client: AdvertiseClient = None,
+    advertise_redis: AdvertiseRedis = None,
+    advertise_http: AdvertiseHttp = None,
     peer_via: PeerVia = None,
     zone: Zone = None,
     region: Region = None,
@@ -517,6 +544,9 @@ def config_check(
     advertise: Advertise = None,
     listen_redis: ListenRedis = None,
     listen_http: ListenHttp = None,
+    advertise_client: AdvertiseClient = None,
+    advertise_redis: AdvertiseRedis = None,
+    advertise_http: AdvertiseHttp = None,
     peer_via: PeerVia = None,
     zone: Zone = None,
     region: Region = None,
@@ -549,6 +579,9 @@ def config_show(
     advertise: Advertise = None,
     listen_redis: ListenRedis = None,
     listen_http: ListenHttp = None,
+    advertise_client: AdvertiseClient = None,
+    advertise_redis: AdvertiseRedis = None,
+    advertise_http: AdvertiseHttp = None,
     peer_via: PeerVia = None,
     zone: Zone = None,
     region: Region = None,

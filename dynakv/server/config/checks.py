@@ -52,6 +52,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
             yield f"keyspaces[{i}].name", name, "is listed twice"
     yield from _check_mode(config)
     yield from _check_join(config)
+    yield from _check_advertised(config)
     yield from _check_auth(config)
     yield from _check_tls(config)
     if config.cluster.members:
@@ -110,6 +111,50 @@ def _check_join(config: ServerConfig) -> Iterator[Problem]:
     for i, address in enumerate(cluster.join):
         if address in (completed.peer_address, completed.advertised):
             yield f"cluster.join[{i}]", address, _JOINS_ITSELF
+
+
+_UNDIALABLE: Final = (
+    "must be an address that others can dial: a host name or the IP address of one interface, and"
+    " a port other than 0"
+)
+
+
+def _check_advertised(config: ServerConfig) -> Iterator[Problem]:
+    """Yield errors for advertised addresses that cannot be dialed or that have no listener."""
+    listen = config.listen
+    for name in ("advertise", "advertise_client", "advertise_redis", "advertise_http"):
+        if (text := getattr(listen, name)) is not None:
+            host, port = addresses.parse_address(text)
+            if addresses.is_wildcard(host) or not port:
+                yield f"listen.{name}", text, _UNDIALABLE
+    for name in ("redis", "http"):
+        if (text := getattr(listen, f"advertise_{name}")) and getattr(listen, name) is None:
+            yield f"listen.advertise_{name}", text, f"requires listen.{name} (--listen-{name})"
+
+
+def find_unusable_advertised(config: ServerConfig) -> Iterator[tuple[str, str]]:
+    """Yield the setting and the reason for each address that other machines probably cannot use.
+
+    These are warnings, because all clients and peers may run on this machine.
+    """
+    advertised, listen = config.advertised_addresses, config.listen
+    if "peer" not in advertised:
+        reason = f"the node listens for peers on {config.peer_address} and has no other address"
+        yield "listen.advertise", f"{reason}; set --advertise before other nodes join"
+    if listen.advertise_client is not None:
+        return
+    host = addresses.parse_address(listen.client)[0]
+    client_is_remote, peer_is_remote = (
+        name in advertised
+        and not addresses.is_loopback(addresses.parse_address(advertised[name])[0])
+        for name in ("client", "peer")
+    )
+    if not client_is_remote and (addresses.is_wildcard(host) or peer_is_remote):
+        reason = (
+            f"the node advertises {advertised.get('client', 'no address')} to clients, so clients"
+            " on other machines cannot discover it; set --listen-client or --advertise-client"
+        )
+        yield "listen.advertise_client", reason
 
 
 def check_listen_addresses(completed: ServerConfig) -> Iterator[Problem]:
@@ -198,6 +243,9 @@ def _check_member_list(entries: tuple[MemberEntry, ...]) -> Iterator[Problem]:
     for i, entry in enumerate(entries):
         if any(entry.id == m.id for m in entries[:i]):
             yield f"cluster.members[{i}].id", entry.id, "is listed twice"
+        if len(entries) > 1 and addresses.is_wildcard(addresses.parse_address(entry.address)[0]):
+            message = f"{_UNDIALABLE}; to listen on all interfaces, set listen.peer (--listen-peer)"
+            yield f"cluster.members[{i}].address", entry.address, message
         if any(entry.address == m.address for m in entries[:i]):
             yield (
                 f"cluster.members[{i}].address",

@@ -16,7 +16,7 @@ from pydantic_settings import (
 )
 
 from dynakv import limits
-from dynakv.core.address import parse_address, prefer_listed_address
+from dynakv.core.address import format_address, is_wildcard, parse_address, prefer_listed_address
 from dynakv.core.store.memory_budget import MemoryShares, divide_budget
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
@@ -100,6 +100,10 @@ class ListenSection(Section):
     # `peer` is less useful to them (0.0.0.0, loopback, or the IP address behind a listed host
     # name).
     advertise: AddressText | None = None
+    # The addresses that clients dial, if they differ from those above, as they do behind NAT.
+    advertise_client: AddressText | None = None
+    advertise_redis: AddressText | None = None
+    advertise_http: AddressText | None = None
     # The server on the `client` address. grpcio's is several times slower.
     grpc_engine: Literal["nghttp2", "grpcio"] = "nghttp2"
 
@@ -330,13 +334,35 @@ class ServerConfig(BaseSettings):
         candidates = [self.listen.advertise, self.listen.peer, own_entry.address]
         if self.listen.peer and prefer_listed_address(own_entry.address, self.listen.peer):
             candidates[1:] = [own_entry.address, self.listen.peer]
-        wildcards = ("0.0.0.0", "::")  # noqa: S104 - only a comparison
-        return next((a for a in candidates if a and parse_address(a)[0] not in wildcards), None)
+        return next((a for a in candidates if a and not is_wildcard(parse_address(a)[0])), None)
+
+    @property
+    def advertised_addresses(self) -> dict[str, str]:
+        """The address that others should dial, by listener: "peer", "client", "redis" and "http".
+
+        The default is the listen address, in which the host of the advertised peer address replaces
+        a wildcard. A listener that is off or has no usable address is left out.
+        """
+        peer, listen = self.advertised, self.listen
+        found = {"peer": peer} if peer else {}
+        for name, bound, given in (
+            ("client", listen.client, listen.advertise_client),
+            ("redis", listen.redis, listen.advertise_redis),
+            ("http", listen.http, listen.advertise_http),
+        ):
+            if bound is None:
+                continue
+            host, port = parse_address(given or bound)
+            if is_wildcard(host) and peer:
+                host = parse_address(peer)[0]
+            if port and not is_wildcard(host):
+                found[name] = format_address(host, port)
+        return found
 
     @property
     def http_hosts(self) -> list[str]:
         """The host names that HTTP clients may use: those in this node's addresses, and more."""
-        addresses = (self.listen.http, self.listen.client, self.advertised)
+        addresses = (self.listen.http, self.listen.client, *self.advertised_addresses.values())
         return [*(parse_address(a)[0] for a in addresses if a), *self.http.allowed_hosts]
 
     @property

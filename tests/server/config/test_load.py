@@ -181,7 +181,6 @@ def test_the_listed_address_is_advertised_behind_a_tunnel_or_a_host_name() -> No
     assert advertised("localhost:1", "127.0.0.1:1") == "localhost:1"
     assert advertised("db1:1", "10.0.0.1:9") == "10.0.0.1:9"
     assert advertised("10.0.0.1:1", "10.0.0.3:1") == "10.0.0.3:1"
-    assert advertised("0.0.0.0:1", "127.0.0.1:1") == "127.0.0.1:1"
 
 
 def test_a_stored_non_loopback_address_requires_insecure() -> None:
