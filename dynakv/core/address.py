@@ -47,6 +47,14 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def grpc_target(address: str) -> str:
+    """Return the gRPC target for `host:port`.
+
+    Given the bare address, gRPC would take a host that is named `unix` or `dns` for a scheme.
+    """
+    return f"dns:///{address}"
+
+
 def redact_url(text: str) -> str:
     """Replace the user name, password, query and fragment of a URL or an address with `***`."""
     user, query = _URL_USER.search(text), _URL_QUERY.search(text)

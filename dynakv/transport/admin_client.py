@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 from dynakv import limits
 from dynakv.client.cluster.channels import connect
 from dynakv.client.codec import retry_advice
+from dynakv.core.address import grpc_target
 from dynakv.core.recipient import NODE_ID_HEADER, Recipient
 from dynakv.errors import ErrorKind, Failure
 from dynakv.security.tls import NodeTls
@@ -113,7 +114,7 @@ class AdminClient:
         if target not in self._channels:
             node_id, address = target
             channel: Any = (
-                grpc.aio.insecure_channel(address, _OPTIONS)
+                grpc.aio.insecure_channel(grpc_target(address), _OPTIONS)
                 if self._tls is None
                 else PeerChannel(address, self._tls, node_id)
             )

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.codec.layout import encode_member_changes
+from dynakv.core.address import grpc_target
 from dynakv.core.recipient import Recipient
 from dynakv.core.topology.layout import Layout, Member, SetAddress
 from dynakv.core.topology.validation import decode_verified
@@ -179,7 +180,7 @@ async def request_ring_change(
 
 def _open_channel(address: str, tls: NodeTls | None, node_id: str | None = None) -> Any:
     if tls is None:
-        return grpc.aio.insecure_channel(address, options=_OPTIONS)
+        return grpc.aio.insecure_channel(grpc_target(address), options=_OPTIONS)
     return PeerChannel(address, tls, node_id)
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from dynakv.core import address
+from dynakv.core.address import grpc_target
 
 
 @pytest.mark.parametrize(
@@ -52,3 +53,7 @@ def test_loopback_hosts_are_recognised(host: str) -> None:
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "10.0.0.1", "n1", "localhost.example.org"])
 def test_other_hosts_are_not_loopback(host: str) -> None:
     assert not address.is_loopback(host)
+
+
+def test_a_host_is_never_the_scheme_of_a_grpc_target() -> None:
+    assert grpc_target("unix:50051") == "dns:///unix:50051"

@@ -82,8 +82,10 @@ class CredentialLoader:
         """Return a new asyncio channel. Raise the error of `check_endpoint`."""
         self.check_endpoint(endpoint)
         if self.tls_files is None:
-            return grpc.aio.insecure_channel(endpoint, options)
-        return grpc.aio.secure_channel(endpoint, self.tls_files.to_grpc(), options)
+            return grpc.aio.insecure_channel(address.grpc_target(endpoint), options)
+        return grpc.aio.secure_channel(
+            address.grpc_target(endpoint), self.tls_files.to_grpc(), options
+        )
 
     def open_blocking_channel(
         self, endpoint: str, options: Sequence[tuple[str, Any]]
@@ -91,8 +93,8 @@ class CredentialLoader:
         """Return a new channel for blocking calls. Raise the error of `check_endpoint`."""
         self.check_endpoint(endpoint)
         if self.tls_files is None:
-            return grpc.insecure_channel(endpoint, options)
-        return grpc.secure_channel(endpoint, self.tls_files.to_grpc(), options)
+            return grpc.insecure_channel(address.grpc_target(endpoint), options)
+        return grpc.secure_channel(address.grpc_target(endpoint), self.tls_files.to_grpc(), options)
 
     def _read_tls_files(self) -> None:
         files = tls.read_files(self.credentials)

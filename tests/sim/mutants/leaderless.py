@@ -16,6 +16,7 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.core.store import cache, merkle, operations, salvage
 from dynakv.core.topology.layout import NodeId
+from dynakv.node import node as node_module
 from dynakv.node.coordinator import expire, read, read_repair, write
 from dynakv.node.coordinator.digests import resolve_digests
 from dynakv.node.hints import delivery, store
@@ -122,7 +123,10 @@ def blocking_read_repair_skipped() -> Any:
 
 def future_timestamp_accepted() -> Any:
     """Nodes accept timestamps that are arbitrarily far in the future."""
-    return patched((hlc.HybridClock, "latest_accepted", lambda *_: (1 << 64) - 1))
+    return patched(
+        (hlc.HybridClock, "latest_accepted", lambda *_: (1 << 64) - 1),
+        (node_module, "stamp_wait_ms", lambda *_: 0),
+    )
 
 
 def cache_filled_with_stale_row() -> Any:
