@@ -133,6 +133,7 @@ async def count_keys(
     dispatcher: Dispatcher, listing: pb.ListRequest, timeout_ms: int, attempt_timeout_ms: int
 ) -> int:
     """Make the nodes count the keys of a listing. `timeout_ms` applies to each call."""
+    dispatcher.attach()
     cluster, total = dispatcher.cluster, 0
     request = pb.CountRequest(
         keyspace=listing.keyspace, prefix=listing.prefix, start=listing.start, end=listing.end
@@ -181,11 +182,13 @@ class AsyncEntryIterator:
 
     async def fill(self) -> bool:
         """Fetch pages until the buffer has an entry. Return False at the end of the listing."""
-        cluster, request = self._dispatcher.cluster, self._request
+        dispatcher, request = self._dispatcher, self._request
         while not self.buffer and self._has_more_pages:  # Any page may be empty.
-            self._dispatcher.attach()
-            response: pb.ListResponse = await cluster.read_from_any_node(
-                lambda endpoint, timeout_ms: cluster.channels.list(endpoint, request, timeout_ms),
+            dispatcher.attach()
+            response: pb.ListResponse = await dispatcher.cluster.read_from_any_node(
+                lambda endpoint, timeout_ms: dispatcher.cluster.channels.list(
+                    endpoint, request, timeout_ms
+                ),
                 mono_ms() + self._timeout_ms,
                 self._attempt_ms,
             )

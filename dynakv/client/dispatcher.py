@@ -18,6 +18,7 @@ cancelled.
 
 import asyncio
 import os
+import secrets
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -27,7 +28,7 @@ from typing import Any, Final, NamedTuple
 from dynakv.client import codec, retry, settings
 from dynakv.client.cluster.clock import mono_ms
 from dynakv.client.cluster.state import ClusterState
-from dynakv.client.host import fork
+from dynakv.client.host import fork, threads
 from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.request_ids import RequestIds, window_full_error
 from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision
@@ -184,7 +185,14 @@ class Dispatcher:
 
     def __init__(self, client_settings: ClientSettings, random: Random) -> None:
         """Create a dispatcher. It connects to the cluster when the first call is made."""
-        self.cluster = ClusterState(client_settings, random)
+        self._settings = client_settings
+        self.is_closed = False
+        self._start(ClusterState(client_settings, random), random)
+
+    def _start(self, cluster: ClusterState, random: Random) -> None:
+        """Create the state that belongs to one process."""
+        client_settings = self._settings
+        self.cluster = cluster
         self._router = self.cluster.router
         self._random = random
         self._keys_max = settings.BATCH_KEYS_MAX if client_settings.coalesce else 1
@@ -203,9 +211,10 @@ class Dispatcher:
         self.unfinished = 0  # Operations that were admitted and have not finished.
         # Operations that wait for a retry. `close` fails them.
         self._awaiting_retry: set[Operation] = set()
+        # The unfinished submitted operations, by their deadline in units of BUCKET_MS.
+        self._by_deadline: dict[int, set[Operation]] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._owner_pid = os.getpid()
-        self.is_closed = False
 
     # --- admitting operations ----------------------------------------------------------------
 
@@ -214,11 +223,14 @@ class Dispatcher:
 
         Raises:
             UsageError: The client is closed, belongs to another event loop, or cannot work in this
-                process because of a fork.
+                process because of a fork, gevent or eventlet.
         """
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            fork.check_process(self._owner_pid)
+            fork.check_process()
+            threads.check_current_thread()
+            if os.getpid() != self._owner_pid:
+                self._restart_in_child()
             if self._loop is not None:
                 raise UsageError(
                     "this client belongs to another event loop: make one client per loop, "
@@ -229,6 +241,16 @@ class Dispatcher:
             raise UsageError("this client is closed; nothing was sent")
         return loop
 
+    def _restart_in_child(self) -> None:
+        """Drop the parent's operations, and take a new writer ID and new request IDs.
+
+        If two processes shared these IDs, stamps would not be unique, and a write of one process
+        could be mistaken for a retry of the other's.
+        """
+        fork.keep_forever(dict(vars(self)))
+        random = Random(secrets.randbits(64))  # noqa: S311 - not used for security
+        self._start(ClusterState(self._settings, random, parent=self.cluster), random)
+
     def submit(self, op: Operation) -> None:
         """Queue an operation for sending. The client must already have completed a handshake.
 
@@ -236,10 +258,29 @@ class Dispatcher:
             RefusedError: The operation was not admitted, and nothing was sent.
         """
         self.admit(op)
+        self._watch_deadline(op)
         if op.kind is OperationKind.EXECUTE:
             self._start_execute(op)
         else:
             self._route(op, mono_ms())
+
+    def _watch_deadline(self, op: Operation) -> None:
+        """Make sure that an operation ends soon after its deadline, even if it waits in a queue.
+
+        Operations with similar deadlines share a timer, because one timer for each would be slow.
+        """
+        bucket = op.deadline_ms // settings.BUCKET_MS
+        ops = self._by_deadline.get(bucket)
+        if ops is None:
+            assert self._loop is not None
+            ops = self._by_deadline[bucket] = set()
+            delay_s = retry.overrun_delay_s(bucket * settings.BUCKET_MS, mono_ms())
+            self._loop.call_later(delay_s, self._fail_overdue, bucket)
+        ops.add(op)
+
+    def _fail_overdue(self, bucket: int) -> None:
+        for op in self._by_deadline.pop(bucket):
+            self.fail(op, retry.overrun_error(is_read=op.is_read))
 
     def admit(self, op: Operation) -> None:
         """Count an operation against the client's limit of unfinished operations, and prepare it.
@@ -371,6 +412,8 @@ class Dispatcher:
         if op.is_counted:
             op.is_counted = False
             self.unfinished -= 1
+            if ops := self._by_deadline.get(op.deadline_ms // settings.BUCKET_MS):
+                ops.discard(op)
             if op.sequence_window is not None:
                 op.sequence_window.finish(op.sequence)
                 if op.sequence_window.waiting and not op.sequence_window.is_full:
@@ -385,9 +428,9 @@ class Dispatcher:
         A write that may have reached a node fails with UnknownOutcomeError. All other operations
         fail with RefusedError.
         """
-        if self.is_closed or fork.is_other_process(self._owner_pid):
+        was_closed, self.is_closed = self.is_closed, True
+        if was_closed or os.getpid() != self._owner_pid:
             return
-        self.is_closed = True
         for call in self._request_ids.take_waiting():
             call()
         waiting = [op for queue in self._queues.values() for op in queue.drain()]
@@ -455,6 +498,9 @@ class Dispatcher:
 
     async def _send(self, queue: BatchQueue, batch: list[Operation]) -> None:
         """Send one batch, finish its successful operations, and handle its failures."""
+        batch = [op for op in batch if op.is_counted]  # The others timed out in the queue.
+        if not batch:
+            return
         steps = codec.group_into_steps(codec.sort_by_kind(batch))
         endpoint = queue.key.endpoint
         request = codec.encode_pipeline(steps, self.cluster.clock.writer)

@@ -377,7 +377,7 @@ class Keyspaces:
     def __init__(
         self,
         keyspaces: AsyncKeyspaces,
-        wait: Callable[[Coroutine[Any, Any, Any]], Any],
+        wait: Callable[[Coroutine[Any, Any, Any], Timeout | None], Any],
     ) -> None:
         """Wrap the `AsyncKeyspaces` of a `Client`. Applications do not call this."""
         self._keyspaces = keyspaces
@@ -396,7 +396,7 @@ class Keyspaces:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        found: KeyspaceList = self._wait(self._keyspaces.list(timeout=timeout))
+        found: KeyspaceList = self._wait(self._keyspaces.list(timeout=timeout), timeout)
         return found
 
     def create(
@@ -451,7 +451,7 @@ class Keyspaces:
             if_epoch=if_epoch,
             timeout=timeout,
         )
-        changed: KeyspaceChanged = self._wait(call)
+        changed: KeyspaceChanged = self._wait(call, timeout)
         return changed
 
     def alter(
@@ -494,7 +494,7 @@ class Keyspaces:
             if_epoch=if_epoch,
             timeout=timeout,
         )
-        changed: KeyspaceChanged = self._wait(call)
+        changed: KeyspaceChanged = self._wait(call, timeout)
         return changed
 
     def drop(
@@ -523,7 +523,7 @@ class Keyspaces:
             UnknownOutcomeError: The change may have been applied. List the keyspaces to check.
         """
         changed: KeyspaceChanged = self._wait(
-            self._keyspaces.drop(name, if_epoch=if_epoch, force=force, timeout=timeout)
+            self._keyspaces.drop(name, if_epoch=if_epoch, force=force, timeout=timeout), timeout
         )
         return changed
 

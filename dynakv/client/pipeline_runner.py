@@ -34,8 +34,12 @@ async def run_pipeline(dispatcher: Dispatcher, ops: Sequence[Operation]) -> None
     """
     pending = list(ops)
     try:
-        while pending:
-            pending = await _attempt(dispatcher, pending)
+        async with asyncio.timeout(retry.overrun_delay_s(ops[0].deadline_ms, mono_ms())):
+            while pending:
+                pending = await _attempt(dispatcher, pending)
+    except TimeoutError:
+        for op in pending:
+            dispatcher.fail(op, retry.overrun_error(is_read=op.is_read))
     finally:
         for op in pending:  # Operations remain only if the caller was cancelled.
             dispatcher.abandon(op)

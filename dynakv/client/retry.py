@@ -170,6 +170,19 @@ def closed_error(op: Operation, *, is_sent: bool = True) -> DynaKVError:
     return RefusedError("the client was closed; nothing was changed")
 
 
+def overrun_error(*, is_read: bool) -> DynaKVError:
+    """Return the error for a call that is still waiting OVERRUN_MS after its deadline."""
+    text = "the timeout expired while the request waited for a slow node"
+    if is_read:
+        return RefusedError(f"{text}; nothing was changed")
+    return UnknownOutcomeError(f"{text}; the write may have happened")
+
+
+def overrun_delay_s(deadline_ms: int, now_ms: int) -> float:
+    """Return the seconds after which an unfinished call fails with `overrun_error`."""
+    return (max(deadline_ms - now_ms, 0) + settings.OVERRUN_MS) / 1000
+
+
 def check_deadline(op: Operation, now_ms: int) -> None:
     """Raise RefusedError if the deadline of an operation that was not applied has passed.
 

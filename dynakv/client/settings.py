@@ -91,6 +91,12 @@ PROBE_MS: Final = 500  # Interval between handshakes with a node that is down.
 AVOID_MS: Final = 200
 # After a node has rejected a password or token, requests with it fail in the client for this long.
 LOGIN_PAUSE_MS: Final = 1_000
+# A call that has not ended this long after its deadline fails, whatever it is waiting for.
+OVERRUN_MS: Final = 1_000
+# After its timeout, a blocking call gives up if the background thread does not respond within this.
+LOOP_STALL_MS: Final = 3_000
+FORK_DRAIN_MS: Final = 2_000  # A fork waits this long for requests in flight, then cancels them.
+FORK_SHUTDOWN_MS: Final = 2_000  # A fork waits this long for gRPC to stop its threads.
 BACKOFF_MS: Final = 25  # Base of the exponential backoff between retries.
 BACKOFF_MS_MAX: Final = 1_000  # Upper limit of the backoff.
 # Shortened attempt timeouts are rounded to this, so that they can share a batch.

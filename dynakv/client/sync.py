@@ -7,6 +7,7 @@ Each method passes its call to an `AsyncClient` that runs in a background thread
 import builtins
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
+from functools import partial
 from typing import Self
 
 from dynakv import limits
@@ -72,7 +73,7 @@ class Client:
             request_id=request_id,
             credentials=credentials,
         )
-        self._loop_thread = LoopThread(self._client)
+        self._loop_thread = LoopThread(self._client, timeout)
         self._wait = self._loop_thread.wait
         self.keyspaces = Keyspaces(self._client.keyspaces, self._wait)
 
@@ -125,7 +126,7 @@ class Client:
         call = self._client.get(
             key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def get_entry(
         self,
@@ -166,7 +167,7 @@ class Client:
             keyspace=keyspace,
             timeout=timeout,
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def exists(
         self,
@@ -198,7 +199,7 @@ class Client:
         call = self._client.exists(
             key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def ttl(
         self,
@@ -231,7 +232,7 @@ class Client:
         call = self._client.ttl(
             key, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def put(
         self,
@@ -281,7 +282,7 @@ class Client:
             keyspace=keyspace,
             timeout=timeout,
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def delete(
         self,
@@ -314,7 +315,7 @@ class Client:
         call = self._client.delete(
             key, level=level, w=w, previous=previous, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def expire(
         self,
@@ -355,7 +356,7 @@ class Client:
             keyspace=keyspace,
             timeout=timeout,
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def persist(
         self,
@@ -384,7 +385,7 @@ class Client:
             UnknownOutcomeError: The write may or may not have been applied.
         """
         call = self._client.persist(key, level=level, w=w, keyspace=keyspace, timeout=timeout)
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     # --- atomic operations (Raft keyspaces only) ---------------------------------------------
 
@@ -412,7 +413,8 @@ class Client:
             RefusedError: Nothing was written. It is safe to retry.
             UnknownOutcomeError: The write may or may not have been applied.
         """
-        return self._wait(self._client.append(key, suffix, keyspace=keyspace, timeout=timeout))
+        call = self._client.append(key, suffix, keyspace=keyspace, timeout=timeout)
+        return self._wait(call, timeout)
 
     def increment(
         self,
@@ -438,7 +440,8 @@ class Client:
             RefusedError: Nothing was written. It is safe to retry.
             UnknownOutcomeError: The write may or may not have been applied.
         """
-        return self._wait(self._client.increment(key, amount, keyspace=keyspace, timeout=timeout))
+        call = self._client.increment(key, amount, keyspace=keyspace, timeout=timeout)
+        return self._wait(call, timeout)
 
     def compare_and_set(
         self,
@@ -482,7 +485,7 @@ class Client:
             keyspace=keyspace,
             timeout=timeout,
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def put_if_absent(
         self,
@@ -515,7 +518,7 @@ class Client:
         call = self._client.put_if_absent(
             key, value, ttl=ttl, expires_at=expires_at, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def get_and_delete(
         self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
@@ -535,7 +538,8 @@ class Client:
             RefusedError: Nothing was written. It is safe to retry.
             UnknownOutcomeError: The write may or may not have been applied.
         """
-        return self._wait(self._client.get_and_delete(key, keyspace=keyspace, timeout=timeout))
+        call = self._client.get_and_delete(key, keyspace=keyspace, timeout=timeout)
+        return self._wait(call, timeout)
 
     def transaction(
         self, *, keyspace: str | None = None, timeout: Timeout | None = None
@@ -552,7 +556,8 @@ class Client:
         Raises:
             UsageError: An argument is invalid.
         """
-        return Transaction(self._client.transaction(keyspace=keyspace, timeout=timeout), self._wait)
+        transaction = self._client.transaction(keyspace=keyspace, timeout=timeout)
+        return Transaction(transaction, partial(self._wait, timeout=timeout))
 
     # --- many keys ---------------------------------------------------------------------------
 
@@ -587,7 +592,7 @@ class Client:
         call = self._client.get_many(
             keys, level=level, r=r, max_age=max_age, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def put_many(
         self,
@@ -634,7 +639,7 @@ class Client:
             keyspace=keyspace,
             timeout=timeout,
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def delete_many(
         self,
@@ -663,7 +668,7 @@ class Client:
             BatchError: Some keys failed. It holds the result or error of every key.
         """
         call = self._client.delete_many(keys, level=level, w=w, keyspace=keyspace, timeout=timeout)
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     def pipeline(
         self,
@@ -690,7 +695,7 @@ class Client:
             UsageError: An argument is invalid.
         """
         pipeline = self._client.pipeline(level=level, r=r, w=w, keyspace=keyspace, timeout=timeout)
-        return Pipeline(pipeline, self._wait)
+        return Pipeline(pipeline, partial(self._wait, timeout=timeout))
 
     # --- ranges ------------------------------------------------------------------------------
 
@@ -732,7 +737,7 @@ class Client:
             keyspace=keyspace,
             timeout=timeout,
         )
-        return EntryIterator(entries, self._wait)
+        return EntryIterator(entries, partial(self._wait, timeout=timeout))
 
     def count(
         self,
@@ -762,7 +767,7 @@ class Client:
         call = self._client.count(
             prefix=prefix, start=start, end=end, keyspace=keyspace, timeout=timeout
         )
-        return self._wait(call)
+        return self._wait(call, timeout)
 
     # --- the cluster -------------------------------------------------------------------------
 
@@ -779,4 +784,4 @@ class Client:
             UsageError: The request is invalid. Do not retry.
             RefusedError: The read failed. It is safe to retry.
         """
-        return self._wait(self._client.ring(timeout=timeout))
+        return self._wait(self._client.ring(timeout=timeout), timeout)

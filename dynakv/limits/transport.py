@@ -64,6 +64,9 @@ RECONNECT_MS: Final = 50
 # The longest reconnect delay for a peer that stays down.
 RECONNECT_MS_MAX: Final = 1_000
 
+# While a gRPC channel cannot connect, its host name is resolved again at this interval.
+RESOLVE_INTERVAL_MS: Final = 1_000
+
 # Timeout of one connection attempt. A peer behind a broken network link does not refuse the
 # connection.
 CONNECT_TIMEOUT_MS: Final = 1_000

@@ -66,7 +66,7 @@ class AdminClient:
         self._channels: dict[_Target, grpc.aio.Channel | PeerChannel] = {}
         self._methods: dict[_Target, dict[str, Any]] = {}  # The inner key is the method's name.
         self._running: Counter[_Target] = Counter()  # The unfinished calls.
-        self._misdirected: set[_Target] = set()  # Their connections lead to another node.
+        self._stale: set[_Target] = set()  # Their channels lead to another node, or to none.
 
     async def call(
         self, node_id: str, method: str, request: Message, timeout_ms: int, *, writes: bool = False
@@ -94,6 +94,7 @@ class AdminClient:
         self._running[target] += 1
         try:
             if not await _connect(self._open_channel(target), timeout_ms):
+                self._stale.add(target)
                 return _NO_CONNECTION
             metadata = Recipient(node_id, self._cluster_id).metadata()
             return await self._methods[target][method](
@@ -101,7 +102,7 @@ class AdminClient:
             )
         except grpc.aio.AioRpcError as error:
             if NODE_ID_HEADER in (error.trailing_metadata() or ()):
-                self._misdirected.add(target)
+                self._stale.add(target)
             return _failure_of(error, timeout_ms, writes=writes)
         finally:
             self._running[target] -= 1
@@ -127,11 +128,12 @@ class AdminClient:
     async def _close_unused(self) -> None:
         """Close the channels to members that have moved or were removed.
 
-        A channel that leads to another node is closed too, so that its host name is resolved again.
+        A channel that leads to another node or could not connect is closed too, so that its host
+        name is resolved again. gRPC would keep the old IP address for at least 30 s.
         """
-        for target in (self._channels.keys() - self._addresses().items()) | self._misdirected:
+        for target in (self._channels.keys() - self._addresses().items()) | self._stale:
             if target in self._channels and not self._running[target]:
-                self._misdirected.discard(target)
+                self._stale.discard(target)
                 del self._methods[target], self._running[target]
                 await self._channels.pop(target).close()
 

@@ -7,9 +7,12 @@ gRPC reconnects automatically, and by then the address may belong to a node of a
 Every request therefore carries the cluster ID, and nodes reject requests for other clusters.
 
 A channel keeps the TLS files with which it was opened, so it is replaced when they are rotated.
+A channel that cannot connect is replaced too, because gRPC waits 30 s before it resolves a host
+name again, and up to two minutes if the name did not exist. No option shortens the second delay.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, cast
@@ -89,7 +92,7 @@ class _NodeChannel:
         self.tls_problem = ""  # The reason why the last handshake could not connect, if it is TLS.
         # The credentials that the node rejected last, its response, and the end of the pause.
         self.rejection: tuple[Metadata, AttemptFailure, int] | None = None
-        fork.register_channel(self.channel)
+        self.failing_since_ms: int | None = None  # The first of the failed handshakes in a row.
         self.calls: dict[str, Call] = {
             name: cast(
                 "Call",
@@ -129,6 +132,7 @@ class Channels:
         self._nodes: dict[str, _NodeChannel] = {}
         self.cluster_id = 0  # Sent with every request. 0 until the first handshake.
         self.is_closed = False
+        self._resumed: asyncio.Event | None = None  # Exists while the process forks.
 
     async def close(self) -> None:
         """Close all channels. Calls in flight and later calls return an `AttemptFailure`."""
@@ -140,17 +144,56 @@ class Channels:
             task.cancel()
         await asyncio.gather(*self._closing, return_exceptions=True)
 
+    def suspend(self) -> None:
+        """Close all channels after their calls in flight, and hold back new requests."""
+        self._resumed = asyncio.Event()
+        for task in self._closing:
+            task.cancel()
+        for endpoint in list(self._nodes):
+            self._discard(endpoint, settings.FORK_DRAIN_MS)
+
+    def resume(self) -> None:
+        """Undo `suspend`. The next requests open new channels."""
+        if self._resumed is not None:
+            self._resumed.set()
+        self._resumed = None
+
+    def _discard(self, endpoint: str, wait_ms: int = limits.api.DEADLINE_MS_MAX) -> None:
+        """Remove an endpoint's channel, and close it after its calls or after `wait_ms`."""
+        task = asyncio.create_task(_close_after_calls(self._nodes.pop(endpoint).channel, wait_ms))
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)
+
+    def _open(self, endpoint: str) -> _NodeChannel:
+        """Open a channel to an endpoint, which replaces the current one."""
+        if endpoint in self._nodes:
+            self._discard(endpoint)
+        node = self._nodes[endpoint] = _NodeChannel(endpoint, self._loader)
+        fork.register_channel(node.channel, self)
+        return node
+
+    def _reopen_if_failing(self, endpoint: str) -> None:
+        """Replace a channel that has been unable to connect, so that its host is resolved again."""
+        node = self._nodes.get(endpoint)
+        if node is None:
+            return
+        if node.channel.get_state() is not _STATE.TRANSIENT_FAILURE:
+            node.failing_since_ms = None
+        elif node.failing_since_ms is None:
+            node.failing_since_ms = mono_ms()
+        elif mono_ms() - node.failing_since_ms >= limits.transport.RESOLVE_INTERVAL_MS:
+            self._open(endpoint).tls_problem = node.tls_problem
+
     @property
     def tls_problem(self) -> str:
         """A description of a TLS mistake that prevents a connection to some endpoint, or ""."""
         problems = (f"{e}: {n.tls_problem}" for e, n in self._nodes.items() if n.tls_problem)
         return next(problems, "")
 
-    async def close_endpoint(self, endpoint: str) -> None:
+    def close_endpoint(self, endpoint: str) -> None:
         """Close the channel to an endpoint after the calls in flight on it have finished."""
-        node = self._nodes.pop(endpoint, None)
-        if node is not None:
-            await _close_after_calls(node.channel)
+        if endpoint in self._nodes:
+            self._discard(endpoint)
 
     async def pipeline(
         self,
@@ -190,6 +233,7 @@ class Channels:
         self, endpoint: str, attempt_timeout_ms: int
     ) -> pb.HandshakeResponse | AttemptFailure:
         """Fetch the node's ID, its cluster ID, its clock and the epoch of its cluster metadata."""
+        self._reopen_if_failing(endpoint)
         response: pb.HandshakeResponse | AttemptFailure = await self._invoke(
             endpoint, "Handshake", pb.HandshakeRequest(), attempt_timeout_ms
         )
@@ -243,6 +287,8 @@ class Channels:
         Raises:
             CancelledError: The calling task was cancelled.
         """
+        if self._resumed is not None:
+            attempt_timeout_ms = await self._wait_until_resumed(attempt_timeout_ms)
         if name != "Handshake":  # A handshake is how the client learns the cluster ID.
             request.cluster_id = self.cluster_id
         authorization = self._loader.metadata()
@@ -280,18 +326,27 @@ class Channels:
                 raise
             return failure
 
+    async def _wait_until_resumed(self, timeout_ms: int) -> int:
+        """Wait until the fork is over or the timeout expires. Return the time left, at least 1."""
+        deadline_ms = mono_ms() + timeout_ms
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_ms / 1000):
+                while self._resumed is not None:
+                    await self._resumed.wait()
+        return max(deadline_ms - mono_ms(), 1)
+
     def _channel_for(self, endpoint: str, authorization: Metadata) -> _NodeChannel | AttemptFailure:
         """Return the channel for a request, or the reason why the request must not be sent."""
         if self.is_closed:
             return AttemptFailure(FailureCause.UNREACHABLE, "the client is closed")
+        if self._resumed is not None:
+            return AttemptFailure(
+                FailureCause.UNREACHABLE, "the process is in the middle of a fork"
+            )
         node = self._nodes.get(endpoint)
         if node is None or node.tls_files is not self._loader.tls_files:
-            if node is not None:
-                task = asyncio.create_task(_close_after_calls(node.channel))
-                self._closing.add(task)
-                task.add_done_callback(self._closing.discard)
             try:
-                node = self._nodes[endpoint] = _NodeChannel(endpoint, self._loader)
+                node = self._open(endpoint)
             except UsageError as error:  # A node advertises an address that would need TLS.
                 return AttemptFailure(FailureCause.UNREACHABLE, str(error))
         if node.rejection is not None:
@@ -330,12 +385,12 @@ class Channels:
         if self.is_closed:
             return AttemptFailure(FailureCause.LOST, "the client was closed")
         cause = FailureCause.LOST if is_sent else FailureCause.UNREACHABLE
-        return AttemptFailure(cause, f"{endpoint}: no longer an address of the cluster")
+        return AttemptFailure(cause, f"{endpoint}: the client closed the connection")
 
 
-async def _close_after_calls(channel: grpc.aio.Channel) -> None:
+async def _close_after_calls(channel: grpc.aio.Channel, wait_ms: int) -> None:
     try:
-        await channel.close(limits.api.DEADLINE_MS_MAX / 1000)
+        await channel.close(wait_ms / 1000)
     finally:  # Close at once if the client was closed during the wait.
         await channel.close()
 

@@ -34,15 +34,19 @@ REFRESH_NODES_MAX: Final = 5  # Nodes contacted per refresh. That is enough for 
 class ClusterState:
     """One client's channels, router and clock, kept up to date by handshakes. Not thread-safe."""
 
-    def __init__(self, client_settings: ClientSettings, random: Random) -> None:
+    def __init__(
+        self, client_settings: ClientSettings, random: Random, parent: "ClusterState | None" = None
+    ) -> None:
         """Create the state without connecting.
 
         `random` generates the ID that makes this client's write versions unique, and shuffles the
-        endpoints.
+        endpoints. After a fork, `parent` is the state of the parent process. The child continues
+        its clock, and keeps its credentials because it may lack the right to read the files.
         """
         self._settings = client_settings
         fail_fast = client_settings.fail_fast
-        loader = CredentialLoader(client_settings.credentials)
+        loader = parent.loader if parent else CredentialLoader(client_settings.credentials)
+        self.loader: CredentialLoader = loader
         for endpoint in client_settings.endpoints:
             loader.check_endpoint(endpoint)
         self.channels = Channels(
@@ -55,7 +59,9 @@ class ClusterState:
             self._handshake_timeout_ms = max(
                 settings.CONNECT_MS, client_settings.attempt_timeout_ms
             )
-        self.clock = ClientClock(random.getrandbits(64))
+        writer = random.getrandbits(64)
+        self.clock: ClientClock = parent.clock if parent else ClientClock(writer)
+        self.clock.writer = writer
         self.router = Router(
             client_settings.endpoints,
             random,
@@ -298,7 +304,7 @@ class ClusterState:
     def _close_dropped_endpoints(self) -> None:
         for endpoint in self.router.take_dropped():
             self.clock.remove_endpoint(endpoint)
-            self.spawn(self.channels.close_endpoint(endpoint))
+            self.channels.close_endpoint(endpoint)
 
     def _start_probe(self, endpoints: Sequence[str], *, refetch_layout: bool = False) -> None:
         """Handshake with addresses that nodes advertise, in a background task.
@@ -384,7 +390,11 @@ class ClusterState:
             now_ms = mono_ms()
             endpoint = self.router.choose_any(tried, now_ms)
             remaining_ms = max(retry.next_timeout_ms(deadline_ms - now_ms, attempt_timeout_ms), 1)
-            response = await call(endpoint, remaining_ms)
+            try:
+                async with asyncio.timeout(retry.overrun_delay_s(deadline_ms, now_ms)):
+                    response = await call(endpoint, remaining_ms)
+            except TimeoutError:
+                raise retry.overrun_error(is_read=True) from None
             now_ms = mono_ms()
             if not isinstance(response, AttemptFailure):
                 self.observe_clock(response.hlc, now_ms)

@@ -3,19 +3,21 @@
 Application threads submit coroutines and block until they finish. The loop stops when it is closed
 or when the `LoopThread` is garbage collected, so a client that is never closed leaks neither a
 thread nor connections. Every object that can still make calls holds a reference to it.
+
+The child of a fork does not inherit the thread, so its first call starts a new one.
 """
 
 import asyncio
+import contextlib
 import os
-import threading
 import warnings
 import weakref
 from collections.abc import Coroutine
-from concurrent.futures import CancelledError
-from typing import Any, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
-from dynakv.client import settings
-from dynakv.client.host import fork
+from dynakv.client import arguments, settings
+from dynakv.client.arguments import Timeout
+from dynakv.client.host import fork, threads
 from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
 
 T = TypeVar("T")
@@ -28,96 +30,149 @@ class Closable(Protocol):
         """Close all connections."""
 
 
+class _Job(Generic[T]):
+    """A coroutine that runs in the loop thread, and for which another thread waits.
+
+    `asyncio.run_coroutine_threadsafe` would share locks between the threads that gevent patches.
+    """
+
+    __slots__ = ("_done", "_loop", "_task")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, call: Coroutine[Any, Any, T]) -> None:
+        self._loop = loop
+        self._done = threads.create_call_signal()
+        loop.call_soon_threadsafe(self._start, call)
+
+    def _start(self, call: Coroutine[Any, Any, T]) -> None:
+        self._task = self._loop.create_task(call)
+        self._task.add_done_callback(self._done.set)
+
+    def wait(self, timeout_ms: int) -> bool:
+        """Wait for the coroutine. Return False if the loop is blocked or closed after the timeout.
+
+        A loop that runs enforces the deadline itself and reports a more precise error. Some calls,
+        such as `count`, also apply the timeout to each of several requests.
+        """
+        while not self._done.wait(timeout_ms / 1000):
+            alive = threads.create_call_signal()
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(alive.set)
+            if not alive.wait(settings.LOOP_STALL_MS / 1000):
+                return self._done.wait(0)
+            timeout_ms = max(timeout_ms, settings.GRACE_MS)
+        return True
+
+    def result(self) -> T:
+        return self._task.result()
+
+    def cancel(self) -> None:
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        if not self._task.cancel() and not self._task.cancelled():
+            self._task.exception()  # Otherwise asyncio logs that the error was never retrieved.
+
+
+class _ProcessState:
+    """The loop thread of one process, which exists after the first call in that process."""
+
+    def __init__(self) -> None:
+        # Reentrant, because a signal handler may use the client while its thread holds the lock.
+        self.lock = threads.create_lock()
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.thread: Any = None
+        self.finalizer: weakref.finalize[..., LoopThread] | None = None
+
+
 class LoopThread:
     """A background thread with an event loop, which runs the calls of one `AsyncClient`."""
 
-    def __init__(self, client: Closable) -> None:
-        """Store the client to run and eventually close. The thread starts with the first call."""
+    def __init__(self, client: Closable, timeout: Timeout = settings.DEADLINE_MS / 1000) -> None:
+        """Store the client and its default timeout. The thread starts with the first call."""
         self._client = client
-        # Reentrant, because a signal handler may use the client while its thread holds the lock.
-        self._lock = threading.RLock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._finalizer: weakref.finalize[..., LoopThread] | None = None
+        self._timeout_ms = arguments.duration_ms(timeout, "timeout")
+        self._states: dict[int, _ProcessState] = {}  # By process ID.
         self._is_closed = False
-        self._owner_pid = os.getpid()
 
-    def wait(self, call: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the background loop, wait for it, and return its result."""
+    @property
+    def _state(self) -> _ProcessState:
+        pid = os.getpid()
+        return self._states.get(pid) or self._states.setdefault(pid, _ProcessState())
+
+    def wait(self, call: Coroutine[Any, Any, T], timeout: Timeout | None = None) -> T:
+        """Run a coroutine in the background loop, wait for it, and return its result.
+
+        `timeout` is the timeout that the coroutine applies, if that is not the client's default.
+        """
+        state, timeout_ms = self._state, self._timeout_ms
         try:
-            fork.check_process(self._owner_pid)
-            if threading.current_thread() is self._thread:
+            if timeout is not None:
+                timeout_ms = arguments.duration_ms(timeout, "timeout")
+            if state.loop is not None and threads.running_loop() is state.loop:
                 raise UsageError(
                     "the client was called from its own background thread, probably by a __del__ "
                     "method, which would deadlock; nothing was sent"
                 )
-            with self._lock:  # The lock ensures that no call is scheduled after the shutdown.
-                loop = self._ensure_loop()
-                future = asyncio.run_coroutine_threadsafe(call, loop)
+            with state.lock:  # The lock ensures that no call is scheduled after the shutdown.
+                loop = self._ensure_loop(state)
+                job = _Job(loop, call)
         except (DynaKVError, RuntimeError) as error:  # The call was not started.
             call.close()
             if self._is_closed:  # A signal handler may have closed the client just now.
                 raise _closed_error() from error
             raise
-        if loop.is_closed():
-            future.cancel()
         try:
-            return future.result()
-        except CancelledError:
+            is_done = job.wait(timeout_ms)
+        except BaseException:
+            job.cancel()  # An interrupt such as Ctrl-C or gevent's Timeout also cancels the call.
+            raise
+        if is_done:
+            with contextlib.suppress(asyncio.CancelledError):
+                return job.result()
+        job.cancel()
+        if self._is_closed:
             raise UnknownOutcomeError(
                 "the client was closed; a write of this call may have happened"
-            ) from None
-        except BaseException:
-            future.cancel()  # An interrupt such as Ctrl-C also cancels the call.
-            raise
+            )
+        raise UnknownOutcomeError(
+            f"the call did not finish within {timeout_ms} ms, because the client's background "
+            "thread is blocked, for example by a slow token function; a write of this call may "
+            "have happened"
+        )
 
     def close(self) -> None:
         """Close the client, which fails the calls in progress, and stop the thread."""
-        if fork.is_other_process(self._owner_pid):
-            return  # After a fork, the thread and the connections belong to the parent.
-        with self._lock:
+        state = self._state
+        with state.lock:
             if self._is_closed:
                 return
             self._is_closed = True
-        if self._loop is None or self._thread is None or self._finalizer is None:
+        if state.loop is None or state.finalizer is None:
             return
-        self._finalizer.detach()
-        ended = asyncio.run_coroutine_threadsafe(_shut_down(self._client), self._loop)
+        state.finalizer.detach()
+        job = _Job(state.loop, _shut_down(self._client))
         # The loop thread cannot wait for itself.
-        if threading.current_thread() is not self._thread:
-            ended.result()
-            self._thread.join()
+        if threads.running_loop() is not state.loop and job.wait(self._timeout_ms):
+            job.result()
+            state.thread.join()
 
-    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
+    def _ensure_loop(self, state: _ProcessState) -> asyncio.AbstractEventLoop:
         """Return the event loop, starting its thread on first use. Raise UsageError if closed."""
         if self._is_closed:
             raise _closed_error()
-        if self._loop is None:
-            loop = asyncio.new_event_loop()
-            thread = threading.Thread(
-                target=_run_loop, args=(loop,), name="dynakv-client", daemon=True
+        if state.loop is None:
+            fork.check_process()
+            state.loop, state.thread = threads.start_loop()
+            state.finalizer = weakref.finalize(
+                self, _finalize, self._client, state.loop, os.getpid()
             )
-            try:
-                thread.start()
-            except RuntimeError:  # The system cannot start a thread now. The next call tries again.
-                loop.close()
-                raise
-            self._loop, self._thread = loop, thread
-            self._finalizer = weakref.finalize(self, _finalize, self._client, loop, self._owner_pid)
-            self._finalizer.atexit = False  # The daemon thread ends with the process.
-        return self._loop
+            state.finalizer.atexit = False  # The daemon thread ends with the process.
+        return state.loop
 
 
 def _closed_error() -> UsageError:
     return UsageError("this client is closed; nothing was sent")
-
-
-def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
-    asyncio.set_event_loop(loop)
-    try:
-        loop.run_forever()
-    finally:
-        loop.close()
 
 
 async def _shut_down(client: Closable) -> None:
@@ -129,8 +184,10 @@ async def _shut_down(client: Closable) -> None:
         for call in stuck:
             call.cancel()
         await asyncio.gather(*stuck, return_exceptions=True)
-    loop = asyncio.get_running_loop()
-    loop.call_soon(loop.stop)  # Stop after the callbacks that wake the waiting threads.
+    task = asyncio.current_task()
+    assert task is not None
+    # Stop after the callbacks that wake the waiting threads.
+    task.add_done_callback(lambda _: task.get_loop().stop())
 
 
 def _finalize(client: Closable, loop: asyncio.AbstractEventLoop, owner_pid: int) -> None:
@@ -138,7 +195,6 @@ def _finalize(client: Closable, loop: asyncio.AbstractEventLoop, owner_pid: int)
 
     This can run in any thread, including the loop's own, so it must not wait.
     """
-    if fork.is_other_process(owner_pid):
-        return
-    asyncio.run_coroutine_threadsafe(_shut_down(client), loop)
-    warnings.warn("a dynakv.Client was not closed", ResourceWarning, stacklevel=2)
+    if os.getpid() == owner_pid:
+        loop.call_soon_threadsafe(loop.create_task, _shut_down(client))
+        warnings.warn("a dynakv.Client was not closed", ResourceWarning, stacklevel=2)

@@ -201,11 +201,10 @@ def test_closing_an_endpoint_lets_its_calls_in_flight_finish() -> None:
         world.script(waits_for(let))
         call = asyncio.create_task(channels.pipeline(node.endpoint, pb.PipelineRequest(), 5_000))
         await world.until(lambda: node.requests)
-        leaving = asyncio.create_task(channels.close_endpoint(node.endpoint))
+        channels.close_endpoint(node.endpoint)
         await asyncio.sleep(0)
         let.set()
         assert isinstance(await call, pb.PipelineResponse)
-        await leaving
         await channels.close()
 
     run(scenario)

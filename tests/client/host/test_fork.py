@@ -1,109 +1,96 @@
 """Clients in processes that fork."""
 
-import os
-import subprocess
-import sys
-
 import pytest
 
 from tests.support.fake_servers import World
+from tests.support.scripts import run_script
 
-
-def run_script(script: str) -> list[str]:
-    """Run a program that forks and return its lines."""
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", script],
-        capture_output=True,
-        text=True,
-        check=True,
-        env={
-            **os.environ,
-            "GRPC_ENABLE_FORK_SUPPORT": "0",
-        },  # Otherwise gRPC crashes some children.
-    )
-    return done.stdout.splitlines()
-
-
-@pytest.mark.parametrize("is_used", [True, False])
-def test_a_child_refuses_the_client_of_its_parent(is_used: bool) -> None:
-    script = f"""
-import asyncio, os, signal
-from dynakv import AsyncClient, Client
-from dynakv.errors import DynaKVError
-client, other = Client("127.0.0.1:1", timeout=0.3), AsyncClient("127.0.0.1:1", timeout=0.3)
-def tried(call):
-    try:
-        call()
-    except DynaKVError as error:
-        print(type(error).__name__, flush=True)
-if {is_used}:
-    tried(lambda: client.get("k"))
-if child := os.fork():
-    os.waitpid(child, 0)
-    tried(lambda: client.get("k"))
-else:
-    signal.alarm(10)
-    tried(lambda: client.get("k"))
-    tried(lambda: asyncio.run(other.get("k")))
-    client.close()
-    asyncio.run(other.close())
-    print("closed", flush=True)
-    os._exit(0)
-"""
-    before = ["UnreachableError"] if is_used else []
-    assert run_script(script) == [
-        *before,
-        *["UsageError", "UsageError", "closed"],
-        "UnreachableError",
-    ]
-
-
-def test_a_child_can_use_new_clients_unless_one_was_open_at_the_fork(world: World) -> None:
-    script = f"""
-import gc, os, signal
-from dynakv import Client
-from dynakv.errors import UsageError
-def ask(who):
-    client = Client({world.endpoints}, timeout=5)
-    try:
-        print(who, client.get("k"), flush=True)
-    except UsageError as error:
-        print(who, "was forked while a client was open" in str(error), flush=True)
-    return client
-def fork():
-    global client
+FORK = """
+import asyncio, os, signal, sys, threading, traceback
+from dynakv import AsyncClient, Client, UsageError
+def in_child(work):
     if child := os.fork():
         assert os.waitpid(child, 0)[1] == 0
         return
-    signal.alarm(10)
-    client = None
-    gc.collect()
-    ask("child").close()
+    signal.alarm(50)
+    try:
+        work()
+    except BaseException:
+        traceback.print_exc()
+        os._exit(1)
     os._exit(0)
-client = ask("parent")
-fork()
-print("parent", client.get("k"), flush=True)
-client.close()
-fork()
 """
-    assert run_script(script) == ["parent None", "child True", "parent None", "child None"]
 
 
+def test_a_connected_client_works_in_both_processes_with_different_writer_ids(world: World) -> None:
+    script = f"""{FORK}
+client, unused = Client({world.endpoints}, timeout=30), AsyncClient({world.endpoints}, timeout=30)
+entries = client.list()
+first = client.put("k", "parent").stamp
+def work():
+    print([entry.value for entry in entries])
+    stamp = client.put("k", "child").stamp
+    print(stamp > first, stamp.writer != first.writer)
+    client.close()
+    print(asyncio.run(unused.get("k")))
+in_child(work)
+print(client.get("k"), client.put("k", "again").stamp.writer == first.writer)
+client.close()
+"""
+    assert run_script(script) == ["[b'parent']", "True True", "b'child'", "b'child' True"]
+
+
+@pytest.mark.nightly
+def test_forks_do_not_disturb_the_calls_of_other_threads(world: World) -> None:
+    script = f"""{FORK}
+from concurrent.futures import ThreadPoolExecutor
+client, done = Client({world.endpoints}, timeout=30), threading.Event()
+def write():
+    while not done.is_set():
+        client.put("k", "v")
+with ThreadPoolExecutor() as pool:
+    writers = [pool.submit(write) for _ in range(3)]
+    try:
+        for i in range(40):
+            client.put("before", "v")
+            in_child(lambda: client.put(f"child{{i}}", "v"))
+    finally:
+        done.set()
+print([writer.result() for writer in writers], len(list(client.list(prefix="child"))))
+"""
+    assert run_script(script) == ["[None, None, None] 40"]
+
+
+@pytest.mark.slow
+def test_a_child_fails_at_once_if_an_async_client_was_connected(world: World) -> None:
+    script = f"""{FORK}
+def ask():
+    try:
+        with Client({world.endpoints}, timeout=30) as new:
+            print(new.get("k"))
+    except UsageError as error:
+        print("close every AsyncClient before the fork" in str(error))
+loop, client = asyncio.new_event_loop(), AsyncClient({world.endpoints}, timeout=30)
+loop.run_until_complete(client.get("k"))
+in_child(ask)
+print(loop.run_until_complete(client.get("k")))
+loop.run_until_complete(client.close())
+in_child(ask)
+"""
+    assert run_script(script, GRPC_ENABLE_FORK_SUPPORT="0") == ["True", "None", "None"]
+
+
+@pytest.mark.slow
 def test_a_fork_waits_until_grpc_has_shut_down(world: World) -> None:
     """gRPC stops its threads in the background, and a child forked before then cannot connect."""
-    script = f"""
-import os
-from dynakv import Client
+    script = f"""{FORK}
 from dynakv.client.host import fork
-with Client({world.endpoints}, timeout=5) as client:
+with Client({world.endpoints}, timeout=30) as client:
     client.get("k")
 answers = [True, True, False]
 fork._grpc_threads_exist = lambda: answers.pop(0)
-fork._shutdown_deadline_s[0] *= 2
-if child := os.fork():
-    os.waitpid(child, 0)
-    print(answers)
-else:
-    os._exit(0)
+fork._channels.shutdown_deadline_s *= 2
+in_child(lambda: None)
+print(answers)
 """
-    assert run_script(script) == ["[]"]
+    assert run_script(script, GRPC_ENABLE_FORK_SUPPORT="0") == ["[]"]

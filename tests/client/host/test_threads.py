@@ -1,0 +1,64 @@
+"""Clients in processes that gevent or eventlet has patched."""
+
+import asyncio
+from importlib.util import find_spec
+from typing import Any
+
+import pytest
+
+from tests.support.fake_servers import FakeNode, World
+from tests.support.scripts import run_script
+
+needs_gevent = pytest.mark.skipif(not find_spec("gevent"), reason="gevent is not installed")
+
+
+@pytest.mark.slow
+@needs_gevent
+@pytest.mark.parametrize(
+    "imports_first",
+    [False, pytest.param(True, marks=pytest.mark.nightly)],
+    ids=["patched first", "imported first"],
+)
+def test_a_call_under_gevent_blocks_only_its_greenlet(world: World, imports_first: bool) -> None:
+    async def hold_reads_until_the_write(_: FakeNode, request: Any, __: Any) -> None:
+        while request.steps[0].HasField("get") and b"awaited" not in world.values:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+    world.script(*[hold_reads_until_the_write] * 2)
+    script = f"""
+if {imports_first}:
+    from dynakv import Client
+from gevent import monkey
+monkey.patch_all()
+import asyncio, gevent
+from dynakv import AsyncClient, Client, UsageError
+with Client({world.endpoints}, timeout=30, attempt_timeout=30) as client:
+    waiting = gevent.spawn(client.get, "awaited")
+    gevent.sleep(0)
+    with Client({world.endpoints}, timeout=30) as other:
+        other.put("awaited", "v")
+    print(waiting.get())
+    writes = [gevent.spawn(client.put, f"k{{i}}", "v") for i in range(50)]
+    gevent.joinall(writes, raise_error=True)
+    print(len(list(client.list(prefix="k"))))
+try:
+    asyncio.run(AsyncClient({world.endpoints}).get("k"))
+except UsageError as error:
+    print("use dynakv.Client" in str(error))
+"""
+    assert run_script(script) == ["b'v'", "50", "True"]
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(not find_spec("eventlet"), reason="eventlet is not installed")
+def test_a_call_under_eventlet_fails_at_once(world: World) -> None:
+    script = f"""
+import eventlet
+eventlet.monkey_patch()
+from dynakv import Client, UsageError
+try:
+    Client({world.endpoints}).get("k")
+except UsageError as error:
+    print("use gevent or threads" in str(error))
+"""
+    assert run_script(script) == ["True"]
