@@ -2,7 +2,8 @@
 
 import random
 import socket
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
 HOST: Final = "127.0.0.1"
@@ -21,22 +22,35 @@ def free_ports(count: int) -> list[int]:
     Raises:
         OSError: Not enough free ports were found.
     """
+    with reserved_ports(count) as ports:
+        return ports
+
+
+@contextmanager
+def reserved_ports(count: int) -> Iterator[list[int]]:
+    """Yield `count` free TCP ports of 127.0.0.1 that this module assigns to no other process.
+
+    A port is reserved by binding the UDP port with the same number until the block ends. A server
+    can still listen on it, and tests that run in parallel cannot take it while that server is down.
+
+    Raises:
+        OSError: Not enough free ports were found.
+    """
     ports: list[int] = []
-    with ExitStack() as sockets:
+    with ExitStack() as reservations:
         for _ in range(TRIES_MAX):
             if len(ports) == count:
-                return ports
-            probe = sockets.enter_context(socket.socket())
-            # Like a server, treat a port in TIME_WAIT as free.
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                break
             port = random.choice(PORTS)  # noqa: S311 - not used for secrets
-            try:
-                probe.bind((HOST, port))
-            except OSError:
-                continue
-            if port not in ports:
-                ports.append(port)
-    raise OSError(f"could not find {count} free ports between {PORTS.start} and {PORTS.stop - 1}")
+            with suppress(OSError), ExitStack() as attempt:
+                attempt.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, port))
+                if probe_port(HOST, port) is None:
+                    reservations.enter_context(attempt.pop_all())
+                    ports.append(port)
+        if len(ports) < count:
+            limits = f"between {PORTS.start} and {PORTS.stop - 1}"
+            raise OSError(f"could not find {count} free ports {limits}")
+        yield ports
 
 
 def probe_port(host: str, port: int) -> OSError | None:

@@ -36,12 +36,12 @@ import grpc.aio
 from msgspec import Struct
 
 from dynakv import AsyncClient
-from dynakv.cli.demo.network import ProxyNetwork
 from dynakv.errors import DynaKVError, RefusedError
 from dynakv.sim.linearizability import checker
 from dynakv.sim.linearizability.checker import Outcome, Verdict
 from dynakv.sim.linearizability.history import Recorder, operations, parsed
 from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER
+from dynakv.testing.network import ProxyNetwork
 from dynakv.v1 import raft_pb2
 from tests.process.raft_nodes import KEYSPACE, configure_raft_keyspace, proxy_network
 from tests.sim.mutants.raft import MUTANTS

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.testing.network import ProxyNetwork
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.processes import Cluster
 

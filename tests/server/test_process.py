@@ -16,11 +16,11 @@ import pytest
 
 from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.demo import cluster
-from dynakv.cli.demo.cluster import DemoNode
 from dynakv.errors import DynaKVError, UnknownOutcomeError
 from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
+from dynakv.testing import NodePorts
 from dynakv.v1 import kvstore_pb2
 
 pytestmark = pytest.mark.slow
@@ -33,7 +33,11 @@ class RunningNode:
     """A `dynakv start` process and its log."""
 
     def __init__(
-        self, directory: Path, arguments: Sequence[str], ports: DemoNode, file_bytes_max: int | None
+        self,
+        directory: Path,
+        arguments: Sequence[str],
+        ports: NodePorts,
+        file_bytes_max: int | None,
     ) -> None:
         self.endpoint = ports.client
         self.log = directory.parent / f"{directory.name}.{ports.client_port}.log"
@@ -67,7 +71,7 @@ class RunningNode:
 def node(
     directory: Path,
     *arguments: str,
-    ports: DemoNode | None = None,
+    ports: NodePorts | None = None,
     file_bytes_max: int | None = None,
 ) -> Iterator[RunningNode]:
     """Run a node on the given ports or on free ones, and kill it when the block ends."""

@@ -1,5 +1,7 @@
 """Harness for tests that run real nodes as subprocesses and call them through gRPC.
 
+`dynakv.testing` runs the processes. This module adds plain gRPC stubs and waiting for async tests.
+
 Tests wait for conditions, with generous timeouts, instead of sleeping for a fixed time. When a
 cluster's `with` block ends, all its processes are killed, including paused ones. If the block
 fails, the end of every node's log is attached to the exception.
@@ -8,8 +10,6 @@ fails, the end of every node's log is attached to the exception.
 import asyncio
 import functools
 import os
-import signal
-import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -19,20 +19,19 @@ from typing import Any, Final, ParamSpec
 
 import grpc
 import grpc.aio
-import orjson
 from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
-from dynakv.server.ports import HOST, free_ports
+from dynakv import testing
+from dynakv.testing.process import START_TIMEOUT_S as START_TIMEOUT_S  # noqa: PLC0414
+from dynakv.testing.process import NodeProcess as NodeProcess  # noqa: PLC0414
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.support.stubs import client_port_stub
 
 WAIT_TIMEOUT_S: Final = 30.0  # For one condition. A busy machine can be slow.
-START_TIMEOUT_S: Final = 90.0  # For a node to start or exit, which needs seconds of CPU time.
 TEST_TIMEOUT_S: Final = 500.0  # For one test.
 CALL_TIMEOUT_S: Final = 10.0  # For one client call.
-LOG_LINES: Final = 40  # Lines of each run's log that are attached to a failure.
 
 ONE, QUORUM, ALL = ring_pb2.LEVEL_ONE, ring_pb2.LEVEL_QUORUM, ring_pb2.LEVEL_ALL
 
@@ -85,161 +84,31 @@ async def wait_until(
 # --- nodes -----------------------------------------------------------------------------------
 
 
-class NodeProcess:
-    """A node that can be started several times.
+class Cluster(testing.Cluster):
+    """A cluster whose nodes the test starts, with the default settings of `dynakv start`.
 
-    Every run uses the same node ID, ports and data directory, and writes its own log file.
+    It has no proxies, no keyspace `strong` and no Redis listener.
     """
-
-    def __init__(self, node_id: str, directory: Path) -> None:
-        """Choose free ports for the node, without starting it."""
-        client_port, peer_port, http_port, redis_port = free_ports(4)
-        self.node_id = node_id
-        self.client = f"{HOST}:{client_port}"
-        self.peer = f"{HOST}:{peer_port}"
-        self.http = f"{HOST}:{http_port}"  # The node listens here only if its cluster has `http`.
-        self.redis = f"{HOST}:{redis_port}"  # Only for a node that is configured to use it.
-        self.env: dict[str, str] = {}  # Environment variables for every run.
-        self.data_dir = directory / node_id
-        self.arguments: Sequence[str] = ()
-        self.program: Sequence[str] = ("-m", "dynakv")
-        self._directory = directory
-        self._runs: list[subprocess.Popen[bytes]] = []
-
-    def start(
-        self,
-        *extra: str,
-        env: Mapping[str, str] | None = None,
-        arguments: Sequence[str] | None = None,
-        prefix: Sequence[str] = (),
-    ) -> "NodeProcess":
-        """Start a new run of the node, without waiting until it is ready.
-
-        Args:
-            *extra: Arguments to append to the command line.
-            env: Additional environment variables.
-            arguments: Arguments of `dynakv start` to use instead of `self.arguments`.
-            prefix: A wrapper command. It must `exec` the node, so that signals reach the node.
-        """
-        assert not self.running, f"{self.node_id} is already running"
-        command = [*prefix, sys.executable, *self.program, "start"]
-        command += self.arguments if arguments is None else arguments
-        with self._log_path(len(self._runs)).open("wb") as log:
-            self._runs.append(
-                subprocess.Popen(
-                    [*command, *extra],
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    env={**os.environ, **self.env, **(env or {})},
-                )
-            )
-        return self
-
-    @property
-    def running(self) -> bool:
-        """True if the node has been started and has not exited."""
-        return bool(self._runs) and self._runs[-1].poll() is None
-
-    @property
-    def pid(self) -> int:
-        """The process ID of the latest run."""
-        return self._runs[-1].pid
-
-    def send(self, number: signal.Signals) -> None:
-        """Send a signal to the process."""
-        self._runs[-1].send_signal(number)
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait for the process to exit. Does nothing if it is not running."""
-        if self._runs:
-            self._runs[-1].kill()
-            self._runs[-1].wait()
-
-    async def wait_for_exit(self) -> int:
-        """Wait for the process to exit, and return its exit code."""
-        process = self._runs[-1]
-        await wait_until(
-            lambda: process.poll() is not None, f"{self.node_id} exits", START_TIMEOUT_S
-        )
-        return int(process.returncode)
-
-    async def wait_ready(self) -> None:
-        """Wait until the latest run has logged the `ready` event."""
-
-        def is_ready() -> bool:
-            assert self.running, f"{self.node_id} exited during startup: {self.output()}"
-            return "ready" in self.events()
-
-        await wait_until(is_ready, f"{self.node_id} is ready", START_TIMEOUT_S)
-
-    def output(self) -> str:
-        """Return the stdout and stderr of the latest run."""
-        return self._log_path(len(self._runs) - 1).read_text(errors="replace")
-
-    def log_entries(self) -> list[dict[str, Any]]:
-        """Return the JSON log entries that the latest run has written so far."""
-        lines = self.output().split("\n")[:-1]
-        return [orjson.loads(line) for line in lines if line.startswith("{")]
-
-    def events(self) -> list[str]:
-        """Return the names of the events that the latest run has logged so far."""
-        return [str(entry["event"]) for entry in self.log_entries()]
-
-    def report(self) -> str:
-        """Return the last lines of the log of every run."""
-        parts = []
-        for run, process in enumerate(self._runs):
-            code = process.poll()
-            state = "running" if code is None else f"exited with {code}"
-            lines = self._log_path(run).read_text(errors="replace").splitlines()[-LOG_LINES:]
-            parts.append(f"--- {self.node_id}, run {run + 1} (pid {process.pid}, {state}):")
-            parts += [f"    {line}" for line in lines]
-        return "\n".join(parts)
-
-    def _log_path(self, run: int) -> Path:
-        return self._directory / f"{self.node_id}.{run + 1}.log"
-
-
-class Cluster:
-    """A list of node processes that are configured to form one cluster."""
 
     def __init__(self, directory: Path, count: int = 3, *, http: bool = False) -> None:
         """Configure the nodes n1, n2 and so on, without starting them."""
-        self._http = http
+        self._apis = ("client", "peer", "http") if http else ("client", "peer")
         self.client_env: dict[str, str] = {}  # Environment variables that client programs need.
-        self._directory = directory
-        self.nodes = [NodeProcess(f"n{i + 1}", directory) for i in range(count)]
-        for node in self.nodes:
-            node.arguments = self.arguments_for(node)
+        super().__init__(count, keyspaces=(), directory=directory, proxies=False)
 
-    def __getitem__(self, index: int) -> NodeProcess:
-        """Return a node by its index. Node n1 has index 0."""
-        return self.nodes[index]
+    def listeners(self, node: NodeProcess) -> dict[str, str]:
+        """Return the client and peer addresses, and the HTTP address if the cluster has `http`."""
+        addresses = super().listeners(node)
+        return {api: addresses[api] for api in self._apis}
 
     def open_channel(self, node: NodeProcess) -> grpc.aio.Channel:
         """Open a channel to a node's client port."""
         return grpc.aio.insecure_channel(node.client, options=CHANNEL_OPTIONS)
 
-    def members(self) -> str:
-        """Return the member list in the format of `--cluster`."""
-        return ",".join(f"{node.node_id}={node.peer}" for node in self.nodes)
-
-    def arguments_for(self, node: NodeProcess, members: str | None = None) -> list[str]:
-        """Return the arguments of `dynakv start` for a node."""
-        arguments = ["--node-id", node.node_id, "--data-dir", str(node.data_dir)]
-        arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
-        arguments += ["--listen-http", node.http] if self._http else []
-        return [*arguments, "--cluster", members or self.members()]
-
     def add_joining_node(self, node_id: str, *extra: str, via: int = 0) -> NodeProcess:
         """Add a node that joins through the node with index `via`, without starting it."""
-        node = NodeProcess(node_id, self._directory)
-        arguments = ["--node-id", node_id, "--data-dir", str(node.data_dir)]
-        arguments += ["--listen-client", node.client, "--listen-peer", node.peer]
-        arguments += ["--listen-http", node.http] if self._http else []
-        node.arguments = [*arguments, "--join", self.nodes[via].peer, *extra]
-        self.nodes.append(node)
+        node = self.add_node(node_id, self.nodes[via].peer)
+        node.arguments = [*node.arguments, *extra]
         return node
 
     async def start(self, env: Mapping[str, str] | None = None) -> None:
@@ -250,23 +119,6 @@ class Cluster:
         for node in self.nodes:
             await node.wait_ready()
 
-    def kill(self) -> None:
-        """Send SIGKILL to all nodes at nearly the same time, and wait for them to exit."""
-        for node in self.nodes:
-            if node.running:
-                node.send(signal.SIGKILL)
-        for node in self.nodes:
-            node.kill()
-
-    @contextmanager
-    def logs_on_failure(self) -> Iterator[None]:
-        """Attach the nodes' logs to any exception that is raised in the block."""
-        try:
-            yield
-        except BaseException as error:
-            error.add_note("\n".join(node.report() for node in self.nodes))
-            raise
-
 
 @contextmanager
 def unstarted_cluster(directory: Path, count: int = 3, *, http: bool = False) -> Iterator[Cluster]:
@@ -276,7 +128,7 @@ def unstarted_cluster(directory: Path, count: int = 3, *, http: bool = False) ->
         with cluster.logs_on_failure():
             yield cluster
     finally:
-        cluster.kill()
+        cluster.close()
 
 
 @asynccontextmanager

@@ -132,7 +132,7 @@ class SecureCluster(Cluster):
 
     def audit_file(self, node: NodeProcess) -> Path:
         """Return the path of a node's audit log, which exists if authentication is on."""
-        return self._directory / f"{node.node_id}.audit.jsonl"
+        return self.directory / f"{node.node_id}.audit.jsonl"
 
     def open_channel(self, node: NodeProcess) -> grpc.aio.Channel:
         """Open a channel on which calls are made as the admin."""
@@ -172,7 +172,7 @@ def unstarted_secure_cluster(
         with cluster.logs_on_failure():
             yield cluster
     finally:
-        cluster.kill()
+        cluster.close()
 
 
 @asynccontextmanager

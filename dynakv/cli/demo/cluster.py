@@ -19,9 +19,10 @@ from msgspec import Struct
 
 from dynakv.errors import RefusedError, UsageError
 from dynakv.server.ports import HOST, free_ports, probe_port
+from dynakv.testing.cluster import NODES_MAX
+from dynakv.testing.process import NodePorts
 
 DEFAULT_NODES: Final = 3
-NODES_MAX: Final = 16  # Limit for one machine. A real cluster can be larger.
 SPARES: Final = 4  # Port assignments reserved for nodes that are added later.
 BASE_PORT: Final = 50_050
 PEER_PORT_OFFSET: Final = 100
@@ -32,38 +33,6 @@ HTTP_PORT_OFFSET: Final = 200  # Used with any other base port.
 BASE_PORT_MAX: Final = 65_535 - HTTP_PORT_OFFSET - NODES_MAX
 PLAN_FILE: Final = "demo.json"
 DEFAULT_MODE: Final = "leaderless"
-# The keyspace that a demo has in addition to `default`, as an entry of the setting `keyspaces`.
-STRONG_KEYSPACE: Final = {"name": "strong", "mode": "raft", "groups": 1, "redis_db": 1}
-
-
-class DemoNode(Struct, frozen=True):
-    """The ID and the ports of one demo node."""
-
-    node_id: str
-    client_port: int
-    peer_port: int
-    redis_port: int
-    http_port: int
-
-    @property
-    def client(self) -> str:
-        """The address for gRPC clients."""
-        return f"{HOST}:{self.client_port}"
-
-    @property
-    def peer(self) -> str:
-        """The address for other nodes."""
-        return f"{HOST}:{self.peer_port}"
-
-    @property
-    def redis(self) -> str:
-        """The address for Redis clients."""
-        return f"{HOST}:{self.redis_port}"
-
-    @property
-    def http(self) -> str:
-        """The address for HTTP clients."""
-        return f"{HOST}:{self.http_port}"
 
 
 class DemoPlan(Struct, frozen=True):
@@ -73,8 +42,8 @@ class DemoPlan(Struct, frozen=True):
     """
 
     base_port: int  # As requested, so 0 if free ports were selected.
-    nodes: list[DemoNode]
-    spares: list[DemoNode]  # Nodes that can be added later.
+    nodes: list[NodePorts]
+    spares: list[NodePorts]  # Nodes that can be added later.
     secure: bool = False  # The nodes use TLS, authentication and encryption at rest.
     mode: str = DEFAULT_MODE  # The mode of the keyspace `default`.
 
@@ -144,12 +113,12 @@ def make_plan(
     slots = min(count + SPARES, NODES_MAX)
     if base == 0:
         ports = free_ports(4 * slots)
-        all_nodes = [DemoNode(f"n{i + 1}", *ports[4 * i : 4 * i + 4]) for i in range(slots)]
+        all_nodes = [NodePorts(f"n{i + 1}", *ports[4 * i : 4 * i + 4]) for i in range(slots)]
     else:
         redis = REDIS_BASE_PORT if base == BASE_PORT else base + REDIS_PORT_OFFSET
         http = HTTP_BASE_PORT if base == BASE_PORT else base + HTTP_PORT_OFFSET
         all_nodes = [
-            DemoNode(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i, http + i)
+            NodePorts(f"n{i}", base + i, base + PEER_PORT_OFFSET + i, redis + i, http + i)
             for i in range(1, slots + 1)
         ]
     return DemoPlan(base, all_nodes[:count], all_nodes[count:], secure, mode or DEFAULT_MODE)
@@ -179,7 +148,7 @@ def check_ports(plan: DemoPlan) -> None:
                 raise RefusedError(_port_error(node, port, purpose, error))
 
 
-def _port_error(node: DemoNode, port: int, purpose: str, error: OSError) -> str:
+def _port_error(node: NodePorts, port: int, purpose: str, error: OSError) -> str:
     reason = "is already in use" if error.errno == errno.EADDRINUSE else str(error.strerror)
     return (
         f"port {port} ({node.node_id}, {purpose}) {reason}; stop the process that uses it, or "

@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.cli.demo.network import DELAY_MS_MAX
 from dynakv.errors import UsageError
+from dynakv.testing.network import DELAY_MS_MAX
 
 LINE_BYTES_MAX: Final = 64 << 10  # Limit for one command. Use dynakv-cli for larger values.
 

@@ -39,8 +39,7 @@ from dynakv.cli.demo.commands import (
     parse_command,
 )
 from dynakv.cli.demo.membership import DemoMembership
-from dynakv.cli.demo.network import ProxyNetwork
-from dynakv.cli.demo.process import NodeProcess, ProcessState
+from dynakv.cli.demo.process import ProcessState, SupervisedNode
 from dynakv.cli.demo.status import (
     Views,
     fetch_recovering,
@@ -61,6 +60,7 @@ from dynakv.errors import (
 from dynakv.reports.raft import build_reports
 from dynakv.reports.ring import RingReport
 from dynakv.reports.text import format_stamp
+from dynakv.testing.network import ProxyNetwork
 
 # Time allowed for a node to start serving; generous for busy machines.
 START_TIMEOUT_MS: Final = 15_000
@@ -86,7 +86,7 @@ class DemoController:
 
     def __init__(
         self,
-        children: Sequence[NodeProcess],
+        children: Sequence[SupervisedNode],
         network: ProxyNetwork | None,
         membership: DemoMembership | None = None,
     ) -> None:
@@ -97,7 +97,7 @@ class DemoController:
         self._change_lock = asyncio.Lock()
 
     @property
-    def children(self) -> dict[str, NodeProcess]:
+    def children(self) -> dict[str, SupervisedNode]:
         """The current node processes, by node ID."""
         return {child.node.node_id: child for child in self._children}
 
@@ -189,7 +189,7 @@ class DemoController:
     # --- processes ---------------------------------------------------------------------------
 
     async def _for_each_node(
-        self, nodes: Sequence[str], change: Callable[[NodeProcess], Coroutine[Any, Any, str]]
+        self, nodes: Sequence[str], change: Callable[[SupervisedNode], Coroutine[Any, Any, str]]
     ) -> str:
         """Apply `change` to each node, continuing after usage errors. Return one line per node."""
         lines = []
@@ -201,16 +201,16 @@ class DemoController:
                 lines.append(str(error))
         return "\n".join(lines)
 
-    async def _kill(self, child: NodeProcess) -> str:
+    async def _kill(self, child: SupervisedNode) -> str:
         name = child.node.node_id
         _require_state(child, ProcessState.RUNNING, ProcessState.PAUSED)
-        pid = child.pid
+        pid = child.node.pid
         await child.kill()
         await self._poll_views(lambda views: not _seen_as_up(views, name), FAILURE_NOTICE_MS)
         data = "empty, because its data was in memory" if child.in_memory else "with its data"
         return f"killed {name} (pid {pid}); 'restart {name}' brings it back {data}"
 
-    async def _restart(self, child: NodeProcess) -> str:
+    async def _restart(self, child: SupervisedNode) -> str:
         name = child.node.node_id
         _require_state(
             child, ProcessState.RUNNING, ProcessState.PAUSED, ProcessState.KILLED, ProcessState.DIED
@@ -219,14 +219,14 @@ class DemoController:
             await child.stop()
         note = self._prepare_empty_restart(child) if child.in_memory else ""
         duration_ms = await self._start_node(child)
-        return f"restarted {name} (pid {child.pid}) in {duration_ms:.0f} ms{note}"
+        return f"restarted {name} (pid {child.node.pid}) in {duration_ms:.0f} ms{note}"
 
-    def _prepare_empty_restart(self, child: NodeProcess) -> str:
+    def _prepare_empty_restart(self, child: SupervisedNode) -> str:
         """Choose how a node without data finds its cluster. Return a note for the user.
 
         The node must fetch the layout from its peers, because the members may have changed.
         """
-        alive = [other for other in self._children if other.is_alive]
+        alive = [other for other in self._children if other.node.running]
         seeds = [other for other in alive if other.state is ProcessState.RUNNING] or alive
         child.join_address = ",".join(other.node.peer for other in seeds)
         if not seeds:
@@ -236,11 +236,11 @@ class DemoController:
             " 'status')"
         )
 
-    async def _start_node(self, child: NodeProcess) -> float:
+    async def _start_node(self, child: SupervisedNode) -> float:
         """Start a node, wait until it responds, and return the startup time in milliseconds."""
         name = child.node.node_id
         started = time.monotonic()
-        await child.start()
+        child.start()
         while await fetch_view(child.node.client) is None:
             if child.state is not ProcessState.RUNNING:
                 raise UsageError(f"{name} exited during startup; see its log")
@@ -260,11 +260,11 @@ class DemoController:
         name = child.node.node_id
         duration_ms = await self._start_node(child)
         return (
-            f"{name} (pid {child.pid}) joined in {duration_ms:.0f} ms and listens on"
+            f"{name} (pid {child.node.pid}) joined in {duration_ms:.0f} ms and listens on"
             f" {child.node.client}; it is now receiving its share of the data (see 'ring')"
         )
 
-    async def _remove(self, membership: DemoMembership, child: NodeProcess) -> str:
+    async def _remove(self, membership: DemoMembership, child: SupervisedNode) -> str:
         name, started = child.node.node_id, time.monotonic()
         await membership.remove_node(child)
         duration_s = time.monotonic() - started
@@ -277,7 +277,7 @@ class DemoController:
             )
         return text
 
-    async def _pause(self, child: NodeProcess) -> str:
+    async def _pause(self, child: SupervisedNode) -> str:
         name = child.node.node_id
         _require_state(child, ProcessState.RUNNING)
         child.pause()
@@ -286,7 +286,7 @@ class DemoController:
             f"{name}'"
         )
 
-    async def _resume(self, child: NodeProcess) -> str:
+    async def _resume(self, child: SupervisedNode) -> str:
         _require_state(child, ProcessState.PAUSED)
         child.resume()
         await self.wait_for_convergence()
@@ -297,16 +297,13 @@ class DemoController:
     def _partition(self, command: Partition) -> str:
         network = self._require_network()
         sides = command.sides
-        for i, side in enumerate(sides):
-            for other in sides[i + 1 :]:
-                network.cut(side, other)
-                if not command.one_way:
-                    network.cut(other, side)
         if command.one_way:
+            network.cut(*sides)
             return (
                 f"blocked traffic from {_join_names(sides[0])} to {_join_names(sides[1])}. The "
                 "nodes will notice within seconds (see 'status'); 'heal' undoes it"
             )
+        network.partition(sides)
         shown = " | ".join(_join_names(side) for side in sides)
         return (
             f"partitioned {shown}. The nodes will notice within seconds (see 'status'); "
@@ -436,7 +433,7 @@ def _format_error(error: DynaKVError) -> str:
             return str(error)
 
 
-def _require_state(child: NodeProcess, *states: ProcessState) -> None:
+def _require_state(child: SupervisedNode, *states: ProcessState) -> None:
     if child.state not in states:
         allowed = " or ".join(state.value for state in states)
         raise UsageError(f"{child.node.node_id} is {child.state.value}, not {allowed}")

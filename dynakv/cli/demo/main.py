@@ -28,13 +28,13 @@ from dynakv.cli.demo import load as demo_load
 from dynakv.cli.demo.cluster import DemoPlan
 from dynakv.cli.demo.control import DemoController, Reply
 from dynakv.cli.demo.membership import DemoMembership, discard_departed_nodes
-from dynakv.cli.demo.network import ProxyNetwork
-from dynakv.cli.demo.process import NodeExitedError, NodeProcess
+from dynakv.cli.demo.process import NodeExitedError, SupervisedNode
 from dynakv.cli.demo.security import DemoSecrets, prepare_credentials
 from dynakv.cli.demo.status import replicas_of
 from dynakv.cli.demo.status_line import StatusLine
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.reports.text import format_stamp
+from dynakv.testing.cluster import Cluster
 
 # Time allowed until the sample key is stored; generous for busy machines.
 READY_TIMEOUT_MS: Final = 60_000
@@ -115,27 +115,23 @@ class _Demo:
         self._is_serving = False
         self._stop = asyncio.Event()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._children: list[NodeProcess] = []
+        self._children: list[SupervisedNode] = []
 
     async def run(self) -> int:
         """Run the nodes, proxies, background load and prompt until a stop is requested."""
         self._install_signal_handlers()
         async with AsyncExitStack() as cleanup:
-            network = None
-            if self._has_links:
-                all_nodes = (*self._plan.nodes, *self._plan.spares)
-                peers = {node.node_id: node.peer for node in all_nodes}
-                network = await cleanup.enter_async_context(ProxyNetwork(peers))
+            nodes = cleanup.enter_context(contextlib.closing(self._make_cluster()))
+            nodes.start_proxies()
             membership = DemoMembership(
                 self._plan,
-                self._directory,
-                network,
+                nodes,
                 self._children,
                 self._on_node_exit,
                 in_memory=self._options.in_memory,
             )
             await cleanup.enter_async_context(self._run_nodes())
-            control = DemoController(self._children, network, membership)
+            control = DemoController(self._children, nodes.network, membership)
             await self._run_until_stopped(self._print_introduction(control))
             self._is_serving = True
             if not self._options.once and not self._stop.is_set():
@@ -145,6 +141,16 @@ class _Demo:
                 await self._run_until_stopped(self._stop.wait())
             terminal.print_stderr("Stopping the cluster.")
         return 0
+
+    def _make_cluster(self) -> Cluster:
+        plan = self._plan
+        return Cluster(
+            plan.nodes,
+            mode=plan.mode,
+            directory=self._directory,
+            proxies=self._has_links,
+            spares=plan.spares,
+        )
 
     async def _run_until_stopped(self, work: Coroutine[Any, Any, object]) -> None:
         """Wait until `work` finishes or a stop is requested. Raise the error if the demo fails."""
@@ -164,7 +170,7 @@ class _Demo:
         """Start all nodes, and stop them when the block ends."""
         try:
             for child in list(self._children):
-                await child.start()
+                child.start()
             yield
         finally:
             await asyncio.gather(*(child.stop() for child in self._children))
@@ -182,7 +188,7 @@ class _Demo:
         def on_signal() -> None:
             if self._stop.is_set():  # A second signal kills the nodes immediately.
                 for child in self._children:
-                    child.send_signal(signal.SIGKILL)
+                    child.node.send(signal.SIGKILL)
             self._stop.set()
 
         for number in _SIGNALS:

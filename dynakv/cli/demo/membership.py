@@ -20,12 +20,13 @@ from typing import Final
 
 from dynakv.cli.admin.ring.staging import apply_now, fetch_member_ids
 from dynakv.cli.common import terminal
-from dynakv.cli.demo.cluster import PLAN_FILE, DemoNode, DemoPlan, check_ports, save_plan
-from dynakv.cli.demo.network import ProxyNetwork
-from dynakv.cli.demo.process import NodeExitedError, NodeProcess, ProcessState
+from dynakv.cli.demo.cluster import PLAN_FILE, DemoPlan, check_ports, save_plan
+from dynakv.cli.demo.process import NodeExitedError, ProcessState, SupervisedNode
 from dynakv.cli.demo.security import DemoSecrets
 from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.errors import StorageError, UnreachableError, UsageError
+from dynakv.testing.cluster import Cluster
+from dynakv.testing.process import NodePorts, NodeProcess
 
 LEAVE_TIMEOUT_S: Final = 100  # Time allowed for a leaving node to hand off its data.
 POLL_INTERVAL_S: Final = 0.1
@@ -40,36 +41,31 @@ class DemoMembership:
     def __init__(
         self,
         plan: DemoPlan,
-        directory: Path,
-        network: ProxyNetwork | None,
-        children: list[NodeProcess],
+        cluster: Cluster,
+        children: list[SupervisedNode],
         on_exit: Callable[[NodeExitedError], None],
         *,
         in_memory: bool = False,
     ) -> None:
-        """Append the plan's nodes to `children`, without starting them.
+        """Append the cluster's nodes to `children`, without starting them.
 
         `on_exit` is called when a member exits unexpectedly.
         """
         self._plan = plan
-        self._directory = directory
-        self._network = network
+        self._cluster = cluster
+        self._directory = cluster.directory
         self._children = children
         self._on_exit = on_exit
         self._in_memory = in_memory
-        children.extend(map(self._make_process, plan.nodes))
+        children.extend(map(self._supervise, cluster.nodes))
 
-    def _make_process(self, node: DemoNode) -> NodeProcess:
-        return NodeProcess(
-            node,
-            self._plan,
-            self._directory,
-            self._network,
-            self._handle_exit,
-            in_memory=self._in_memory,
-        )
+    def _supervise(self, node: NodeProcess) -> SupervisedNode:
+        if self._plan.secure:
+            secrets = DemoSecrets(self._directory)
+            node.env |= secrets.node_variables(node.node_id, in_memory=self._in_memory)
+        return SupervisedNode(node, self._cluster, self._handle_exit, in_memory=self._in_memory)
 
-    def add_node(self) -> NodeProcess:
+    def add_node(self) -> SupervisedNode:
         """Add a spare node to the demo and return it. It joins the cluster when it is started.
 
         Raises:
@@ -87,14 +83,15 @@ class DemoMembership:
             raise UsageError("no node is running, so a new node cannot join; restart one first")
         node = self._plan.spares[0]
         check_ports(DemoPlan(self._plan.base_port, [node], []))
-        child = self._make_process(node)
-        child.join_address = running[0].node.peer
+        seed = running[0].node.peer
+        child = self._supervise(self._cluster.add_node(node, seed))
+        child.join_address = seed
         self._children.append(child)
         self._plan.nodes.append(self._plan.spares.pop(0))
         _save_if_persistent(self._plan, self._directory)
         return child
 
-    async def remove_node(self, child: NodeProcess) -> None:
+    async def remove_node(self, child: SupervisedNode) -> None:
         """Remove a running or dead node from the cluster, and wait until it has left.
 
         Raises:
@@ -112,7 +109,7 @@ class DemoMembership:
         if child.state is ProcessState.RUNNING:
             child.state = ProcessState.LEAVING
         end = time.monotonic() + LEAVE_TIMEOUT_S
-        while child.is_alive or name in await fetch_member_ids(others):
+        while child.node.running or name in await fetch_member_ids(others):
             if time.monotonic() > end:
                 raise UsageError(
                     f"{name} is still leaving after {LEAVE_TIMEOUT_S} s; 'ring' shows the progress"
@@ -120,7 +117,7 @@ class DemoMembership:
             await asyncio.sleep(POLL_INTERVAL_S)
         self._discard(child)
 
-    async def _handle_exit(self, child: NodeProcess, error: NodeExitedError) -> None:
+    async def _handle_exit(self, child: SupervisedNode, error: NodeExitedError) -> None:
         """Discard a node that exited because it left the cluster, and report any other exit.
 
         A node that failed to join is not a member either, but its exit is reported.
@@ -134,19 +131,21 @@ class DemoMembership:
             return  # The node was restarted in the meantime, or the demo is stopping.
         if has_left and child.has_joined:
             self._discard(child)
-            terminal.print_stderr(f"\n{_left_message(child.node)}")
+            terminal.print_stderr(f"\n{_left_message(name)}")
         else:
             self._on_exit(error)
 
-    def _other_endpoints(self, child: NodeProcess) -> list[str]:
+    def _other_endpoints(self, child: SupervisedNode) -> list[str]:
         """Return the client addresses of the other running nodes."""
         running = (c for c in self._children if c.state is ProcessState.RUNNING)
         return [other.node.client for other in running if other is not child]
 
-    def _discard(self, child: NodeProcess) -> None:
+    def _discard(self, child: SupervisedNode) -> None:
         if child in self._children:
             self._children.remove(child)
-            _discard_node(child.node, self._plan, self._directory)
+            self._cluster.nodes.remove(child.node)
+            (ports,) = (n for n in self._plan.nodes if n.node_id == child.node.node_id)
+            _discard_node(ports, self._plan, self._directory)
 
 
 def discard_departed_nodes(plan: DemoPlan, directory: Path) -> None:
@@ -173,14 +172,14 @@ def discard_departed_nodes(plan: DemoPlan, directory: Path) -> None:
         return
     for node in departed:
         _discard_node(node, plan, directory)
-        terminal.print_stderr(_left_message(node))
+        terminal.print_stderr(_left_message(node.node_id))
 
 
-def _left_message(node: DemoNode) -> str:
-    return f"{node.node_id} has left the cluster; the other nodes have taken over its data"
+def _left_message(node_id: str) -> str:
+    return f"{node_id} has left the cluster; the other nodes have taken over its data"
 
 
-def _discard_node(node: DemoNode, plan: DemoPlan, directory: Path) -> None:
+def _discard_node(node: NodePorts, plan: DemoPlan, directory: Path) -> None:
     """Delete the data of a node that has left, and free its ID and ports for a later `add`."""
     plan.nodes.remove(node)
     plan.spares.insert(0, node)

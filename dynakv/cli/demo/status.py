@@ -12,14 +12,14 @@ from typing import Final, TypeAlias
 
 from dynakv.cli.common import fanout
 from dynakv.cli.common.connection import AdminConnection, NodeRoute
-from dynakv.cli.demo.network import ProxyNetwork
-from dynakv.cli.demo.process import NodeProcess, ProcessState
+from dynakv.cli.demo.process import ProcessState, SupervisedNode
 from dynakv.core.recipient import Recipient
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, group_shift, majority, token_of
 from dynakv.errors import (
     DynaKVError,
 )
 from dynakv.reports.ring import RingReport, build_report
+from dynakv.testing.network import ProxyNetwork
 
 # Each node's view of the ring, or None if the node did not respond.
 Views: TypeAlias = Mapping[str, RingReport | None]
@@ -38,19 +38,19 @@ async def fetch_view(endpoint: str) -> RingReport | None:
         return None
 
 
-async def fetch_views(children: Iterable[NodeProcess]) -> dict[str, RingReport | None]:
+async def fetch_views(children: Iterable[SupervisedNode]) -> dict[str, RingReport | None]:
     """Return every running node's view of the ring by node ID, or None if it does not respond."""
     running = [c.node for c in children if c.state is ProcessState.RUNNING]
     views = await asyncio.gather(*(fetch_view(node.client) for node in running))
     return {node.node_id: view for node, view in zip(running, views, strict=True)}
 
 
-def routes_to(children: Iterable[NodeProcess]) -> dict[str, NodeRoute]:
+def routes_to(children: Iterable[SupervisedNode]) -> dict[str, NodeRoute]:
     """Return the route to each node by its ID."""
     return {c.node.node_id: NodeRoute(Recipient(c.node.node_id), c.node.client) for c in children}
 
 
-async def fetch_recovering(children: Iterable[NodeProcess]) -> frozenset[str]:
+async def fetch_recovering(children: Iterable[SupervisedNode]) -> frozenset[str]:
     """Return the IDs of the running nodes that are recovering from the loss of their data."""
     running = routes_to(c for c in children if c.state is ProcessState.RUNNING)
     try:
@@ -108,7 +108,7 @@ def quorum_shares(
 
 
 def format_status(
-    children: Sequence[NodeProcess],
+    children: Sequence[SupervisedNode],
     views: Views,
     network: ProxyNetwork | None,
     recovering: frozenset[str] = frozenset(),
@@ -120,7 +120,7 @@ def format_status(
         node = child.node
         process = child.state.value
         if child.state in (ProcessState.RUNNING, ProcessState.PAUSED):
-            process += f" (pid {child.pid})"
+            process += f" (pid {node.pid})"
         view = views.get(node.node_id)
         up, share = "-", "-"
         if view is not None:
@@ -170,7 +170,7 @@ def summarize_health(
     return f"UNAVAILABLE: {summary}; no key has a quorum"
 
 
-def _slow_lines(children: Sequence[NodeProcess], network: ProxyNetwork | None) -> list[str]:
+def _slow_lines(children: Sequence[SupervisedNode], network: ProxyNetwork | None) -> list[str]:
     if network is None:
         return []
     names = [c.node.node_id for c in children]

@@ -18,8 +18,9 @@ from dynakv.cli.demo import attach, cluster, commands
 from dynakv.cli.demo.attach import DemoEndedError, DemoSession
 from dynakv.cli.demo.cluster import DemoPlan
 from dynakv.cli.demo.control import DemoController
-from dynakv.cli.demo.process import NodeProcess
+from dynakv.cli.demo.process import SupervisedNode
 from dynakv.errors import RefusedError, UsageError
+from dynakv.testing import Cluster
 
 WITHIN_S = 10
 
@@ -56,7 +57,8 @@ def listening(*plans: DemoPlan) -> Iterator[None]:
             await stop.wait()
             return
         plan = rest[0]
-        children = [NodeProcess(n, plan, Path("/nowhere"), None, AsyncMock()) for n in plan.nodes]
+        nodes = Cluster(plan.nodes, directory=Path("/nowhere"))
+        children = [SupervisedNode(node, nodes, AsyncMock()) for node in nodes]
         async with attach.listening(DemoController(children, None), plan):
             await nested(rest[1:])
 

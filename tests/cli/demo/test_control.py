@@ -2,25 +2,26 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from dynakv.cli.demo import cluster
 from dynakv.cli.demo.control import DemoController, Reply
 from dynakv.cli.demo.membership import DemoMembership
-from dynakv.cli.demo.network import ProxyNetwork
-from dynakv.cli.demo.process import NodeProcess, ProcessState
+from dynakv.cli.demo.process import ProcessState, SupervisedNode
+from dynakv.testing import Cluster
 
 
 def run(line: str, *, with_links: bool = False, state: ProcessState = ProcessState.KILLED) -> Reply:
     """Execute a line in a two-node demo that has no processes, and return the reply."""
     plan = cluster.make_plan(2, 41_000, None)
-    children: list[NodeProcess] = []
-    DemoMembership(plan, Path("/nowhere"), None, children, lambda _: None)
+    children: list[SupervisedNode] = []
+    nodes = Cluster(plan.nodes, directory=Path("/nowhere"), proxies=with_links)
+    DemoMembership(plan, nodes, children, lambda _: None)
     for child in children:
         child.state = state
-    links = ProxyNetwork({node.node_id: node.peer for node in plan.nodes}) if with_links else None
-    return asyncio.run(DemoController(children, links).run(line))
+    return asyncio.run(DemoController(children, nodes.network).run(line))
 
 
 @pytest.mark.parametrize(
@@ -60,9 +61,9 @@ def test_a_blank_line_prints_nothing_and_quit_ends_the_prompt() -> None:
     assert run("quit") == Reply("", quits=True)
 
 
-def test_an_unexpected_exception_becomes_a_one_line_error() -> None:
-    # A running node without a process violates an invariant.
-    reply = run("kill 1", state=ProcessState.RUNNING)
+def test_an_unexpected_exception_becomes_a_one_line_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SupervisedNode, "pause", Mock(side_effect=AssertionError))
+    reply = run("pause 1", state=ProcessState.RUNNING)
     assert not reply.ok
     assert reply.text.startswith("internal error: AssertionError")
     assert "\n" not in reply.text

@@ -4,10 +4,11 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 from dynakv.cli.demo import cluster, status
-from dynakv.cli.demo.network import ProxyNetwork
-from dynakv.cli.demo.process import NodeProcess, ProcessState
+from dynakv.cli.demo.process import ProcessState, SupervisedNode
 from dynakv.cli.demo.status import replicas_of
 from dynakv.reports.ring import Balance, Group, RingNode, RingReport
+from dynakv.testing import Cluster
+from dynakv.testing.network import ProxyNetwork
 
 
 def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:
@@ -23,9 +24,10 @@ def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:
     )
 
 
-def children(*states: ProcessState) -> list[NodeProcess]:
+def children(*states: ProcessState) -> list[SupervisedNode]:
     plan = cluster.make_plan(3, 41_000, None)
-    result = [NodeProcess(node, plan, Path("/nowhere"), None, AsyncMock()) for node in plan.nodes]
+    nodes = Cluster(plan.nodes, directory=Path("/nowhere"))
+    result = [SupervisedNode(node, nodes, AsyncMock()) for node in nodes]
     for child, state in zip(result, states, strict=True):
         child.state = state
     return result

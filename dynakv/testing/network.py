@@ -1,4 +1,4 @@
-"""TCP proxies between the nodes of a demo, which can partition and delay their traffic.
+"""TCP proxies between the nodes of a local cluster, which can partition and delay their traffic.
 
 Each node dials each peer through a separate proxy (the `peers.via` setting), so all traffic between
 nodes passes through here. Two nodes have two connections, one dialed by each, and a response uses
@@ -11,9 +11,11 @@ nodes detect the cut only by timeouts. A delay adds latency but does not limit t
 """
 
 import asyncio
+import itertools
+import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Final, Self, cast
 
 from dynakv.core import address
@@ -25,7 +27,7 @@ BUFFER_BYTES_MAX: Final = 4 << 20
 
 
 class ProxyLink:
-    """The traffic from one demo node to another, which can be blocked (cut) or delayed."""
+    """The traffic from one node to another, which can be blocked (cut) or delayed."""
 
     def __init__(self) -> None:
         """Start with traffic that is neither blocked nor delayed."""
@@ -41,7 +43,11 @@ class ProxyLink:
 
 
 class ProxyNetwork:
-    """All proxies of a demo cluster. Create, use and close them in one event loop."""
+    """All proxies of a cluster.
+
+    They run either in the caller's event loop, inside `async with`, or inside `running_in_thread`.
+    In both cases, any one thread may partition, delay and heal the links.
+    """
 
     def __init__(self, peers: Mapping[str, str]) -> None:
         """Prepare the links. `peers` maps each node ID to the node's real peer address."""
@@ -51,10 +57,15 @@ class ProxyNetwork:
         self._links = {(a, b): ProxyLink() for a in peers for b in peers if a != b}
         self._slow_ms = dict.fromkeys(peers, 0)
         self._servers: dict[tuple[str, str], asyncio.Server] = {}
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def __contains__(self, node: str) -> bool:
+        """Return True if the node with this ID has proxies."""
+        return node in self._peers
 
     async def __aenter__(self) -> Self:
         """Start a proxy on a free port for each ordered pair of nodes."""
-        loop = asyncio.get_running_loop()
+        loop = self._loop = asyncio.get_running_loop()
         for dialer, dialed in self._links:
 
             def make_protocol(dialer: str = dialer, dialed: str = dialed) -> asyncio.Protocol:
@@ -66,12 +77,35 @@ class ProxyNetwork:
 
     async def __aexit__(self, *_: object) -> None:
         """Stop listening and abort all connections."""
+        self._loop = None
         for server in self._servers.values():
             server.close()
         for link in self._links.values():
             for end in list(link.sockets):
                 end.abort()
                 end.other.abort()
+
+    @contextmanager
+    def running_in_thread(self) -> Iterator[None]:
+        """Run the proxies in a background thread with its own event loop during the block."""
+        loop = asyncio.new_event_loop()
+        thread = threading.Thread(target=loop.run_forever, daemon=True, name="dynakv-proxies")
+
+        async def close() -> None:
+            await self.__aexit__()
+            dials = asyncio.all_tasks() - {asyncio.current_task()}
+            await asyncio.gather(*dials)
+            await self.__aexit__()  # Abort the connections that these dials have opened.
+            await asyncio.sleep(0)  # An aborted socket closes in the next iteration of the loop.
+
+        with ExitStack() as cleanup:  # The callbacks run in reverse order.
+            cleanup.callback(loop.close)
+            thread.start()
+            cleanup.callback(thread.join)
+            cleanup.callback(loop.call_soon_threadsafe, loop.stop)
+            cleanup.callback(lambda: asyncio.run_coroutine_threadsafe(close(), loop).result())
+            asyncio.run_coroutine_threadsafe(self.__aenter__(), loop).result()
+            yield
 
     def proxy_addresses(self, node: str) -> dict[str, str]:
         """Return the proxy addresses that `node` must dial, by node ID of the peer."""
@@ -88,6 +122,11 @@ class ProxyNetwork:
             for receiver in targets:
                 self._links[sender, receiver].is_cut = True
 
+    def partition(self, sides: Sequence[Sequence[str]]) -> None:
+        """Block the traffic in both directions between nodes on different sides."""
+        for senders, receivers in itertools.permutations(sides, 2):
+            self.cut(senders, receivers)
+
     def slow(self, node: str, delay_ms: int) -> None:
         """Delay the traffic to and from a node. Between two slow nodes, the delays add up."""
         self._slow_ms[node] = delay_ms
@@ -100,8 +139,9 @@ class ProxyNetwork:
         for link in self._links.values():
             link.is_cut = False
             link.delay_ms = 0
-        for link in self._links.values():
-            link.pump()
+        if self._loop is not None:
+            for link in self._links.values():
+                self._loop.call_soon_threadsafe(link.pump)
 
     def delay_ms(self, node: str) -> int:
         """Return the delay that is currently set for a node."""

@@ -1,4 +1,4 @@
-"""Tests for the demo's proxies, using sockets within the test process."""
+"""Tests for the proxies, using sockets within the test process."""
 
 import asyncio
 import functools
@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import ParamSpec
 
-from dynakv.cli.demo import network
-from dynakv.cli.demo.network import ProxyNetwork
+from dynakv.testing import network
+from dynakv.testing.network import ProxyNetwork
 
 WITHIN_S = 10
 DELAY_MS = 40
