@@ -241,9 +241,11 @@ class Cluster:
         `dynakv.testing:probe`.
 
         Raises:
-            ClusterError: A node is not running, or the cluster was not healthy within 90 s.
+            ClusterError: A node is stopped or paused, or the cluster was not healthy in 90 s.
         """
         for node in self.nodes:
+            if node.paused:
+                raise ClusterError(f"node {node.node_id} is paused; resume it first")
             node.wait_until_ready()
         end = time.monotonic() + START_TIMEOUT_S
         for node in self.nodes:

@@ -280,7 +280,7 @@ class NodeProcess:
 
     def _is_ready(self) -> bool:
         if not self.running:
-            raise ClusterError(f"node {self.node_id} exited during startup\n{self.report()}")
+            raise ClusterError(f"node {self.node_id} is not running\n{self.report()}")
         return "ready" in self.events()
 
     # --- The log -----------------------------------------------------------------------------
