@@ -8,7 +8,8 @@ import pytest
 import redis.asyncio
 
 from dynakv import AsyncClient
-from tests.support.processes import HOST, async_test, unstarted_cluster, wait_until
+from dynakv.server.ports import HOST
+from tests.support.processes import async_test, unstarted_cluster, wait_until
 
 
 def has_ipv6() -> bool:
