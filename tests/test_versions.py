@@ -51,7 +51,7 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (7, "2d955fe693d2444d"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("PROTOCOL_VERSION", (7, "c6dd9b7365feb31c"), (Header, PeerRequest, PeerResponse, *LOGGED)),
         ("FORMAT", (8, "cebd0bdd448ffdde"), (*LOGGED, GroupState, ClientSession)),
     ],
 )

@@ -203,11 +203,12 @@ def _fill_count_response(out: pb.ForwardCountResponse, response: ForwardCountRes
     out.status, out.leader = _STATUS_TO_PROTO[response.status], response.leader
     if response.keys is not None:
         out.keys = response.keys
+    out.expiring = response.expiring
 
 
 def _decode_count_response(wire: pb.ForwardCountResponse) -> ForwardCountResponse:
     keys = wire.keys if wire.HasField("keys") else None
-    return ForwardCountResponse(_decode_status(wire.status), keys, wire.leader)
+    return ForwardCountResponse(_decode_status(wire.status), keys, wire.leader, wire.expiring)
 
 
 CODECS: Final = (

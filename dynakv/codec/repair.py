@@ -167,10 +167,11 @@ def _decode_count_request(wire: pb.ReplicaCountRequest) -> ReplicaCountRequest:
 def _fill_count_response(out: pb.ReplicaCountResponse, response: CountLiveResult) -> None:
     out.counts.extend(response.counts)
     out.sums.extend(response.sums)
+    out.expiring.extend(response.expiring)
 
 
 def _decode_count_response(wire: pb.ReplicaCountResponse) -> CountLiveResult:
-    return CountLiveResult(wire.counts[:], wire.sums[:])
+    return CountLiveResult(wire.counts[:], wire.sums[:], wire.expiring[:])
 
 
 def _count_shape_matches(request: ReplicaCountRequest, response: CountLiveResult) -> bool:
@@ -179,6 +180,7 @@ def _count_shape_matches(request: ReplicaCountRequest, response: CountLiveResult
         min(len(request.groups), 1)
         <= len(response.counts)
         == len(response.sums)
+        == len(response.expiring)
         <= len(request.groups)
     )
 

@@ -134,3 +134,11 @@ SCRIPT_DATA_BYTES_MAX: Final = 16 << 20
 
 # Depth of the nested tables in a script's reply and in `cjson.encode`.
 SCRIPT_NESTING_MAX: Final = 100
+
+# INFO waits this long for a new count of the keys, and otherwise reports the previous count.
+INFO_COUNT_WAIT_MS: Final = 250
+
+# After a count that took longer, the next one waits for this multiple of its duration, but for at
+# most an hour.
+INFO_COUNT_PAUSE_FACTOR: Final = 20
+INFO_COUNT_PAUSE_MS_MAX: Final = 3_600_000

@@ -2,20 +2,11 @@
 
 import asyncio
 import ctypes
-import mmap
-from pathlib import Path
 
 from dynakv import limits
 from dynakv.core.store.memory_budget import MemoryShares
 from dynakv.node.status import MemoryStats, NodeStatus, StoreMemory
-
-
-def read_rss_bytes() -> int:
-    """Return the resident set size of this process, or 0 if /proc cannot be read."""
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
-    except OSError:
-        return 0
+from dynakv.observability.rss import read_rss_bytes
 
 
 def build_memory_stats(

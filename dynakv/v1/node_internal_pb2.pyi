@@ -521,12 +521,14 @@ class ReplicaCountRequest(_message.Message):
     def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., groups: _Optional[_Iterable[int]] = ..., now_ms: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class ReplicaCountResponse(_message.Message):
-    __slots__ = ("counts", "sums")
+    __slots__ = ("counts", "sums", "expiring")
     COUNTS_FIELD_NUMBER: _ClassVar[int]
     SUMS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_FIELD_NUMBER: _ClassVar[int]
     counts: _containers.RepeatedScalarFieldContainer[int]
     sums: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, counts: _Optional[_Iterable[int]] = ..., sums: _Optional[_Iterable[int]] = ...) -> None: ...
+    expiring: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, counts: _Optional[_Iterable[int]] = ..., sums: _Optional[_Iterable[int]] = ..., expiring: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RaftBatchRequest(_message.Message):
     __slots__ = ("keyspaces", "groups", "kinds", "receivers", "senders", "terms", "log_terms", "indexes", "commits", "rejects", "reject_hints", "read_rounds", "contexts", "entry_counts", "entry_terms", "entry_indexes", "entry_kinds", "entry_contents", "snapshot_positions", "snapshots", "quiesced_keyspaces", "quiesced_groups", "quiesced_terms", "incarnation")
@@ -839,14 +841,16 @@ class ForwardCountRequest(_message.Message):
     def __init__(self, keyspace: _Optional[int] = ..., epoch: _Optional[int] = ..., group: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class ForwardCountResponse(_message.Message):
-    __slots__ = ("status", "keys", "leader")
+    __slots__ = ("status", "keys", "leader", "expiring")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_FIELD_NUMBER: _ClassVar[int]
     status: RaftResult
     keys: int
     leader: str
-    def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., keys: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
+    expiring: int
+    def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., keys: _Optional[int] = ..., leader: _Optional[str] = ..., expiring: _Optional[int] = ...) -> None: ...
 
 class ProposeLayoutRequest(_message.Message):
     __slots__ = ("create", "alter", "drop", "ring", "revert", "auth", "timeout_ms")

@@ -120,7 +120,7 @@ responses = st.one_of(
         )
     ),
     st.builds(ReplicaScanResponse, record_lists, keys_or_none, watermarks),
-    st.builds(CountLiveResult, st.lists(uint64s), st.lists(uint64s)),
+    st.builds(CountLiveResult, st.lists(uint64s), st.lists(uint64s), st.lists(uint64s)),
     st.builds(
         MerkleCompareResponse,
         st.lists(st.sampled_from(TreeComparison)),

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from dynakv import AsyncClient, limits
-from dynakv.server.memory import read_rss_bytes, release_memory_periodically
+from dynakv.observability.rss import read_rss_bytes
+from dynakv.server.memory import release_memory_periodically
 from tests.process.raft_nodes import KEYSPACE, configure_raft_keyspace
 from tests.support.processes import async_test, run_admin, unstarted_cluster, wait_until
 

@@ -12,6 +12,7 @@ from dynakv.api.redis.server import RedisServer
 from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.record import Record, make_record, merge
+from dynakv.core.store.operations import count_expiring
 from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceSettings,
@@ -194,7 +195,10 @@ class FakeNode:
         differing = [group for group in groups if group in self.differing_groups]
         known = [g for g in placement.groups_of(keys) if g in groups and g not in differing]
         following = end if end < len(placement.replicas) else None
-        return CountResponse([0], len(known), differing, following)
+        rows = [self.records[message.keyspace, key] for key in keys]
+        pairs = zip(placement.groups_of(keys), rows, strict=True)
+        expiring = count_expiring(row for group, row in pairs if group in known)
+        return CountResponse([0], len(known), differing, following, expiring)
 
     def _keyspace(self, name: str) -> Keyspace:
         return next(k for k in self.current_layout.keyspaces if k.settings.name == name)

@@ -18,6 +18,7 @@ from dynakv.api.redis.protocol.batching import BatchScheduler, CallLater, CallSo
 from dynakv.api.redis.protocol.command import ClientState, Command
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.cursors import CursorCache
+from dynakv.api.redis.protocol.key_counts import KeyCounts
 from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.core.address import format_address, parse_address
 from dynakv.core.caller import REDIS_CALLER, Caller
@@ -78,6 +79,7 @@ class RedisServer:
             call_soon or asyncio.get_running_loop().call_soon,
             call_later or asyncio.get_running_loop().call_later,
         )
+        self.key_counts = KeyCounts(self.scheduler, wall_ms)
         self.catalog = table.CATALOG
         self.commands = table.commands_by_name()
         self.cursors = CursorCache()

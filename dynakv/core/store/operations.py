@@ -18,7 +18,16 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import Record, Row, RowKey, is_live, keep_above, merge
+from dynakv.core.record import (
+    NO_EXPIRY,
+    Record,
+    Row,
+    RowKey,
+    effective_expiry_ms,
+    is_live,
+    keep_above,
+    merge,
+)
 from dynakv.core.statemachine.write_batch import (
     RaftWrite,
     RaftWriteResult,
@@ -235,21 +244,28 @@ class CountLiveResult(Struct, frozen=True, gc=False):
 
     Equal counts do not show that two replicas agree, because one may lack a recent write and the
     other a recent delete. Replicas with the same count and the same sum hold the same live records.
-    Both lists are parallel to the groups of the request. If the count ran out of time, they cover
+    The lists are parallel to the groups of the request. If the count ran out of time, they cover
     only the first groups, or none.
     """
 
     counts: list[int]
     sums: list[int]
+    expiring: list[int]  # the number of live records that have an expiry
 
 
 def count_live(groups: Iterable[Iterable[Record]], now_ms: int) -> CountLiveResult:
     """Return the count and the checksum sum of the live records in each of these groups."""
-    checksums = [
-        [row.checksum & CHECKSUM_LOW_MASK for row in rows if is_live(row, now_ms)]
-        for rows in groups
-    ]
-    return CountLiveResult(list(map(len, checksums)), list(map(sum, checksums)))
+    live = [[row for row in rows if is_live(row, now_ms)] for rows in groups]
+    return CountLiveResult(
+        [len(rows) for rows in live],
+        [sum(row.checksum & CHECKSUM_LOW_MASK for row in rows) for rows in live],
+        [count_expiring(rows) for rows in live],
+    )
+
+
+def count_expiring(records: Iterable[Record]) -> int:
+    """Return how many of these live records have an expiry."""
+    return sum(effective_expiry_ms(record) != NO_EXPIRY for record in records)
 
 
 class FindOrphanedRows(Struct, frozen=True, gc=False):

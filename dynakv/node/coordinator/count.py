@@ -63,8 +63,8 @@ class QuorumCount:
         groups = len(self._placement.replicas)
         end = min(message.first_group + limits.coordinator.COUNT_GROUPS_MAX, groups)
         self._next_group = end if end < groups else None
-        # The record count and the checksum that each replica reported, by group.
-        self._counts: dict[int, list[tuple[int, int]]] = {
+        # The record count, checksum and number of expiries that each replica reported, by group.
+        self._counts: dict[int, list[tuple[int, int, int]]] = {
             group: [] for group in range(message.first_group, end)
         }
         self._contacted: dict[int, list[NodeId]] = {group: [] for group in self._counts}
@@ -113,9 +113,10 @@ class QuorumCount:
 
     def _on_response(self, groups: list[int], response: object) -> None:
         if isinstance(response, CountLiveResult):
-            for group, count, total in zip(groups, response.counts, response.sums, strict=False):
+            results = zip(response.counts, response.sums, response.expiring, strict=True)
+            for group, result in zip(groups, results, strict=False):
                 if group in self._counts:
-                    self._counts[group].append((count, total))
+                    self._counts[group].append(result)
             if len(response.counts) < len(groups):
                 self._end_before(groups[len(response.counts)])
         elif not self._finished:
@@ -162,13 +163,14 @@ class QuorumCount:
         self._finished = True
         for call_id in self._call_ids:
             self._ctx.runtime.cancel_request(call_id)
-        keys = 0
+        keys = expiring = 0
         unresolved_groups: list[int] = []
         for group, counts in self._counts.items():
             if counts and counts.count(counts[0]) >= self._placement.quorums_of(group).r:
                 keys += counts[0][0]
+                expiring += counts[0][2]
             else:
                 unresolved_groups.append(group)
         self._ctx.runtime.send_response(
-            self._call_id, CountResponse([0], keys, unresolved_groups, self._next_group)
+            self._call_id, CountResponse([0], keys, unresolved_groups, self._next_group, expiring)
         )

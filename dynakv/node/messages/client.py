@@ -273,6 +273,7 @@ class CountResponse(Struct, frozen=True, gc=False):
     # The groups whose replicas disagree or did not respond in time. `keys` does not include them.
     diverged_groups: list[int]
     next: int | None  # The group to continue with, or None if these were the last groups.
+    expiring: int = 0  # The number of counted keys that have an expiry.
 
 
 class ExecuteResponse(Struct, frozen=True, gc=False):

@@ -205,6 +205,7 @@ class ForwardCountResponse(Struct, frozen=True, gc=False):
     status: RaftResult
     keys: int | None  # None if the leader did not count, or ran out of time.
     leader: str = ""
+    expiring: int = 0  # The number of counted keys that have an expiry.
 
 
 class SnapshotChunkRequest(Struct, frozen=True, gc=False):

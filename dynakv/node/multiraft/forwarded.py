@@ -106,8 +106,8 @@ class ForwardedRequests:
             respond(ForwardCountResponse(self._rejection(message), None, group))
         elif group is not None:
 
-            def on_counted(status: RaftResult, keys: int | None) -> None:
-                respond(ForwardCountResponse(status, keys, self._leader_node(group)))
+            def on_counted(status: RaftResult, keys: int | None, expiring: int) -> None:
+                respond(ForwardCountResponse(status, keys, self._leader_node(group), expiring))
 
             self._reads.count(group, message.start, message.end, on_counted)
 

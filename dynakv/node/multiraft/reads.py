@@ -46,7 +46,7 @@ from dynakv.node.state.context import Context
 
 ReadCallback = Callable[[RaftResult, list[Record | None]], None]
 ScanCallback = Callable[[RaftResult, list[Record], bytes | None], None]
-CountCallback = Callable[[RaftResult, int | None], None]
+CountCallback = Callable[[RaftResult, int | None, int], None]
 
 
 class ScanRange(Struct, frozen=True, gc=False):
@@ -331,8 +331,9 @@ class RaftReads:
     ) -> None:
         """Count the live keys of a range linearizably, in a group that this node leads.
 
-        `callback` gets the status and the number of keys. The number is None if the storage engine
-        ran out of time, or if the member's rows were replaced during the count.
+        `callback` gets the status, the number of keys, and how many of them have an expiry. The
+        number of keys is None if the storage engine ran out of time, or if the member's rows were
+        replaced during the count.
 
         The keys are counted at group time and again at this node's clock. If the results differ,
         some keys may have expired by the clock only, so group time is advanced before a last count.
@@ -342,7 +343,7 @@ class RaftReads:
 
         def on_confirmed(status: RaftResult) -> None:
             if status is not RaftResult.OK:
-                callback(status, None)
+                callback(status, None, 0)
             elif clock.monitor.ever_in_sync and clock.wall_now_ms() > wall_ms_of(group.state.time):
                 count_at(wall_ms_of(group.state.time), count_by_clock)
             else:
@@ -363,10 +364,10 @@ class RaftReads:
             if status is RaftResult.OK:
                 count_at(wall_ms_of(group.state.time), finish)
             else:
-                callback(status, None)
+                callback(status, None, 0)
 
         def finish(result: CountLiveResult) -> None:
-            callback(RaftResult.OK, result.counts[0])
+            callback(RaftResult.OK, result.counts[0], result.expiring[0])
 
         group.confirm_read(on_confirmed)
         self._host.schedule(group.id)
@@ -385,9 +386,9 @@ class RaftReads:
         def on_result(result: object) -> None:
             assert isinstance(result, CountLiveResult)
             if group.failed:
-                on_incomplete(RaftResult.UNKNOWN, None)
+                on_incomplete(RaftResult.UNKNOWN, None, 0)
             elif not result.counts or group.state.generation != generation:
-                on_incomplete(RaftResult.OK, None)
+                on_incomplete(RaftResult.OK, None, 0)
             else:
                 on_counted(result)
 

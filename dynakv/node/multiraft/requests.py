@@ -656,10 +656,12 @@ class RaftRequests:
             runtime.send_response(call_id, CountResponse([0], 0, [], None))
             return
 
-        def respond(keys: int | None) -> None:
+        def respond(keys: int | None, expiring: int) -> None:
             to_list = [group] if keys is None else []
             following = group + 1 if group + 1 < groups else None
-            runtime.send_response(call_id, CountResponse([0], keys or 0, to_list, following))
+            runtime.send_response(
+                call_id, CountResponse([0], keys or 0, to_list, following, expiring)
+            )
 
         half_ms, key_range = (runtime.now.mono_ms + deadline_ms) // 2, (message.start, message.end)
         self._router.submit(

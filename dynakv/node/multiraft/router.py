@@ -642,9 +642,13 @@ class GroupCountRequest(LeaderRequest):
         deadline_ms: int,
         reads: RaftReads,
         key_range: tuple[bytes, bytes | None],
-        on_count: Callable[[int | None], None],
+        on_count: Callable[[int | None, int], None],
     ) -> None:
-        """Create the request. `on_count` gets the number of keys, or None if the count failed."""
+        """Create the request.
+
+        `on_count` gets the number of keys, or None if the count failed, and how many of the keys
+        have an expiry.
+        """
         super().__init__(placement, group, deadline_ms)
         self._reads = reads
         self._start, self._end = key_range
@@ -653,9 +657,9 @@ class GroupCountRequest(LeaderRequest):
     def run_locally(self, group: RaftGroup, on_done: AttemptCallback) -> None:
         """Count the keys on the local leader."""
 
-        def on_counted(status: RaftResult, keys: int | None) -> None:
+        def on_counted(status: RaftResult, keys: int | None, expiring: int) -> None:
             if status is RaftResult.OK and not self.finished:
-                self._on_count(keys)
+                self._on_count(keys, expiring)
             on_done(status)
 
         self._reads.count(group, self._start, self._end, on_counted)
@@ -669,13 +673,13 @@ class GroupCountRequest(LeaderRequest):
         """Pass the leader's result to the caller, if the request succeeded."""
         assert isinstance(response, ForwardCountResponse)
         if response.status is RaftResult.OK and not self.finished:
-            self._on_count(response.keys)
+            self._on_count(response.keys, response.expiring)
         return response.status, response.leader
 
     def fail(self, leader: str) -> None:
         """Report that no leader counted the keys before the deadline."""
         del leader
-        self._on_count(None)
+        self._on_count(None, 0)
 
 
 # (client ID, sequence number, lowest outstanding sequence number)

@@ -26,7 +26,8 @@ _PROGRESS_STEPS: Final = 10_000  # SQLite VM instructions between two checks of 
 # This is `is_live` from `core/record.py` in SQL. The mask is needed because timestamps from the
 # year 6429 on are stored as negative numbers.
 _COUNT_LIVE: Final = (
-    f"SELECT count(*), ifnull(sum(checksum & {CHECKSUM_LOW_MASK}), 0) FROM records "  # noqa: S608
+    f"SELECT count(*), ifnull(sum(checksum & {CHECKSUM_LOW_MASK}), 0), "  # noqa: S608
+    "ifnull(sum(value_time >> 16 & 0xFFFFFFFFFFFF < expiry_ms), 0) FROM records "
     "WHERE keyspace = ? AND grp = ? AND key >= ? AND key < ? AND length(value) IS NOT NULL AND NOT "
     "(expiry_ms != 0 AND expiry_ms <= ? AND value_time >> 16 & 0xFFFFFFFFFFFF < expiry_ms)"
 )
@@ -57,7 +58,7 @@ def count_live(connection: apsw.Connection, request: CountLive) -> CountLiveResu
     def has_taken(limit_ms: int) -> bool:
         return (time.monotonic() - started_s) * 1_000 > limit_ms
 
-    counts: list[tuple[int, int]] = []
+    counts: list[tuple[int, int, int]] = []
     timeout_ms = limits.coordinator.COUNT_TIMEOUT_MS
     connection.set_progress_handler(lambda: has_taken(timeout_ms), _PROGRESS_STEPS)
     try:
@@ -70,7 +71,7 @@ def count_live(connection: apsw.Connection, request: CountLive) -> CountLiveResu
         pass
     finally:
         connection.set_progress_handler(None, 0)
-    return CountLiveResult([count for count, _ in counts], [total for _, total in counts])
+    return CountLiveResult(*([row[column] for row in counts] for column in range(3)))
 
 
 # The index is sorted by keyspace, so one lookup skips all rows of a keyspace.

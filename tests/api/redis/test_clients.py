@@ -5,8 +5,10 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
+from urllib.error import URLError
+from urllib.request import urlopen
 
 import pytest
 import redis
@@ -15,6 +17,7 @@ import redis.asyncio
 from dynakv.server.ports import HOST, free_ports
 from tests.support.processes import Clients, Cluster, unstarted_cluster
 from tests.support.redis import Harness, encoded
+from tests.support.redis_server import running_redis_server
 
 pytestmark = pytest.mark.slow
 
@@ -175,6 +178,30 @@ def test_redis_benchmark_runs_without_an_error(ports: list[int], pipeline: int) 
     ]
 
 
+@pytest.mark.nightly
+def test_redis_exporter_reports_the_keys_and_the_memory(ports: list[int]) -> None:
+    (port,) = free_ports(1)
+    command = [
+        require_tool("prometheus-redis-exporter"),
+        *("-redis.addr", f"{HOST}:{ports[0]}", "-web.listen-address", f"{HOST}:{port}"),
+    ]
+    expected = {'redis_db_keys{db="db0"} 3', 'redis_db_keys_expiring{db="db0"} 1', "redis_up 1"}
+    with connected(ports[0]) as client, subprocess.Popen(command) as exporter:
+        try:
+            client.mset({"a": 1, "b": 2, "c": 3})
+            client.expire("a", 10_000)
+            deadline, text = time.monotonic() + TIMEOUT_S, ""
+            while not expected <= set(text.splitlines()):
+                assert time.monotonic() < deadline, text
+                time.sleep(0.1)
+                url = f"http://{HOST}:{port}/metrics"
+                with suppress(URLError), urlopen(url, timeout=TIMEOUT_S) as response:
+                    text = response.read().decode()
+        finally:
+            exporter.kill()
+    assert float(text.split("\nredis_memory_used_bytes ")[1].split()[0]) > 1 << 20
+
+
 # --- comparison with a real Redis ------------------------------------------------------------
 
 # Commands whose replies, including errors, must be identical to those of Redis in RESP2 and RESP3.
@@ -197,6 +224,8 @@ CLIENT NO-EVICT on|CLIENT NO-EVICT x|foo|foo a b|EXEC|DISCARD|MULTI|MULTI|PING|D
 MULTI|CLIENT FOO|SET a 1|EXEC|MULTI|CLIENT SETNAME|EXEC|MULTI|OBJECT FOO a|EXEC|MULTI|CONFIG GET
 EXEC|MULTI|CLIENT GETNAME|UNWATCH|EXEC|SET a 1|EXPIRE a -9223372036854775808|GET a
 MULTI|SET a 1|GET a|EXEC|MULTI|GET|EXEC|MULTI|nope|GET a|EXEC|MULTI|WATCH a|DISCARD|MULTI|EXEC
+CLIENT LIST TYPE pubsub|CLIENT LIST TYPE x|CLIENT LIST ID 999999|CLIENT LIST ID x|MEMORY HELP a
+MEMORY USAGE a SAMPLES|COMMAND GETKEYS EVAL x 2 a b|COMMAND GETKEYS EVALSHA x 1 a b
 SCAN x|SCAN 0 COUNT 0|SCAN 0 FOO 1|SCAN 0 COUNT|SCAN 0 COUNT x|SCAN 0 MATCH n COUNT 100|KEYS|KEYS n
 FLUSHDB FOO|FLUSHDB|DBSIZE|RANDOMKEY|KEYS *|SCAN 0|CONFIG GET save|CONFIG GET|CONFIG GET nope*
 CONFIG FOO|COMMAND FOO|COMMAND GETKEYS GET a|COMMAND GETKEYS MSET a 1 b 2|COMMAND GETKEYS PING
@@ -218,25 +247,8 @@ PROTOCOL_ERRORS = [
 
 @pytest.fixture(scope="module")
 def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    server = require_tool("redis-server")
-    (port,) = free_ports(1)
-    process = subprocess.Popen(
-        [server, "--port", str(port), "--bind", HOST, "--save", ""],
-        cwd=tmp_path_factory.mktemp("redis"),
-        stdout=subprocess.DEVNULL,
-    )
-    client = redis.Redis(host=HOST, port=port)
-    end = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            client.ping()
-            break
-        except redis.ConnectionError:
-            assert time.monotonic() < end
-    client.close()
-    yield port
-    process.kill()
-    process.wait()
+    with running_redis_server(tmp_path_factory.mktemp("redis")) as port:
+        yield port
 
 
 def exchange(port: int, data: bytes) -> bytes:

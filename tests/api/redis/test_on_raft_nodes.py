@@ -87,3 +87,13 @@ def test_an_oversized_command_does_not_fail_others_in_its_batch(
     assert other.replies() == [1, 1]
     (found,) = one.replies()
     assert found == reply
+
+
+def test_info_counts_the_keys_with_an_expiry(node: RoundRobinNode) -> None:
+    harness = Harness(node)
+    client = harness.client()
+    harness.now_ms = node.cluster.now.wall_ms
+    for command in ("FLUSHDB", "SET a 1", "SET b 1 EX 1000", "WATCH c"):
+        client.call(command)
+    for _ in range(3):  # The requests reach both leaders and followers.
+        assert b"db0:keys=2,expires=1\r\n" in client.call("INFO keyspace")

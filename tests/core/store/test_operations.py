@@ -46,9 +46,9 @@ EXPIRED = make_record(b"d", b"1", 50, 1 << 16, 1)
 
 def test_only_live_records_count() -> None:
     sums = [(A.checksum & CHECKSUM_LOW_MASK) + (EXPIRED.checksum & CHECKSUM_LOW_MASK), 0]
-    assert count_live([[A, DELETED, EXPIRED], []], 49) == CountLiveResult([2, 0], sums)
+    assert count_live([[A, DELETED, EXPIRED], []], 49) == CountLiveResult([2, 0], sums, [1, 0])
     assert count_live([[A, DELETED, EXPIRED]], 50) == CountLiveResult(
-        [1], [A.checksum & CHECKSUM_LOW_MASK]
+        [1], [A.checksum & CHECKSUM_LOW_MASK], [0]
     )
 
 

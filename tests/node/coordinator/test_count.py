@@ -139,7 +139,11 @@ def test_a_count_continues_with_the_groups_for_which_a_replica_had_no_time(
     def shorten(node: str, response: object) -> object:
         if not isinstance(response, CountLiveResult):
             return response
-        return CountLiveResult(response.counts[:groups_counted], response.sums[:groups_counted])
+        return CountLiveResult(
+            response.counts[:groups_counted],
+            response.sums[:groups_counted],
+            response.expiring[:groups_counted],
+        )
 
     cluster.alter = shorten
     cluster.sent.clear()

@@ -71,7 +71,7 @@ def test_a_count_that_takes_too_long_returns_an_empty_result(
     many = {(5, 0, b"%d" % i): make_record(b"%d" % i, b"v", 0, 9, 9) for i in range(2_000)}
     rows.store(connection, many)
     monkeypatch.setattr(limits.coordinator, "COUNT_TIMEOUT_MS", -1)
-    assert queries.count_live(connection, CountLive(5, [0], NOW_MS)) == CountLiveResult([], [])
+    assert queries.count_live(connection, CountLive(5, [0], NOW_MS)) == CountLiveResult([], [], [])
     monkeypatch.undo()
     assert queries.count_live(connection, CountLive(5, [0], NOW_MS)).counts == [2_000]
 

@@ -310,8 +310,8 @@ def _exists(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPla
 
 def expire(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     """Translate EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT into a Raft operation and its reply."""
-    ttl_ms, expires_ms = arguments.expire_times(request)
     condition = _expire_condition(arguments.expire_options(request))
+    ttl_ms, expires_ms = arguments.expire_times(request)
     return CommandPlan([Expire(check_key(request[1]), ttl_ms, expires_ms, condition)], _count_reply)
 
 

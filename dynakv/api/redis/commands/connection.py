@@ -138,9 +138,7 @@ def _log_in(
 
 def acl(conn: ClientState, request: Request) -> bytes:
     """Handle `ACL WHOAMI`."""
-    error = _ACL_COMMAND.subcommand_error(request)
-    if error is not None:
-        raise error
+    del request
     return text(_user_name(conn))
 
 
@@ -286,9 +284,6 @@ def unwatch(conn: ClientState, request: Request) -> bytes:
 
 def client(conn: ClientState, request: Request) -> bytes:
     """Handle `CLIENT subcommand [argument ...]`."""
-    error = _CLIENT_COMMAND.subcommand_error(request)
-    if error is not None:
-        raise error
     return _CLIENT_SUBCOMMANDS[request[1].upper()][1](conn, request)
 
 
@@ -336,9 +331,20 @@ def _client_info(conn: ClientState, request: Request) -> bytes:
 
 
 def _client_list(conn: ClientState, request: Request) -> bytes:
-    if len(request) > 2 and [word.upper() for word in request[2:]] != [b"TYPE", b"NORMAL"]:
-        raise CommandError(SYNTAX_ERROR)
-    lines = "".join(f"{_describe_client(other)}\n" for other in conn.server.connections())
+    clients = list(conn.server.connections())
+    match [word.upper() for word in request[2:]]:
+        case [] | [b"TYPE", b"NORMAL"]:
+            pass
+        case [b"TYPE", b"MASTER" | b"REPLICA" | b"SLAVE" | b"PUBSUB"]:
+            clients = []
+        case [b"TYPE", _]:
+            raise CommandError(f"ERR Unknown client type '{replies.printable(request[3])}'")
+        case [b"ID", *words] if words:
+            ids = {parse_integer(word, "ERR Invalid client ID") for word in words}
+            clients = [other for other in clients if other.client_id in ids]
+        case _:
+            raise CommandError(SYNTAX_ERROR)
+    lines = "".join(f"{_describe_client(other)}\n" for other in clients)
     return replies.verbatim(lines, conn.protocol)
 
 
@@ -364,12 +370,6 @@ def _client_ignored_switch(conn: ClientState, request: Request) -> bytes:
     if request[2].upper() not in (b"ON", b"OFF"):
         raise CommandError(SYNTAX_ERROR)
     return OK
-
-
-def _client_help(conn: ClientState, request: Request) -> bytes:
-    del conn, request
-    names = ", ".join(sorted(name.decode() for name in _CLIENT_SUBCOMMANDS))
-    return replies.array([replies.simple(f"CLIENT <subcommand>, one of: {names}")])
 
 
 def _describe_client(conn: ClientState) -> str:
@@ -406,7 +406,6 @@ _CLIENT_SUBCOMMANDS: Final[dict[bytes, tuple[int, LocalHandler]]] = {
     b"NO-TOUCH": (3, _client_ignored_switch),
     b"REPLY": (3, _client_reply),
     b"TRACKING": (-3, _client_tracking),
-    b"HELP": (2, _client_help),
 }
 
 

@@ -5,6 +5,7 @@ OBJECT, MEMORY) and move values (RENAME, COPY).
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import zip_longest
 from typing import Final
 
 from dynakv import limits
@@ -18,8 +19,6 @@ from dynakv.api.redis.protocol.command import (
     Command,
     CommandKind,
     Support,
-    unknown_subcommand,
-    wrong_arity,
 )
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, ONE, SYNTAX_ERROR, ZERO, CommandError
@@ -84,13 +83,12 @@ def _count_reply(result: node_requests.Records | Failure) -> bytes:
 def expire(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EXPIRE key seconds [NX | XX | GT | LT]`, and PEXPIRE, EXPIREAT and PEXPIREAT."""
     key = check_key(request[1])
-    ttl_ms, expiry_ms = arguments.expire_times(request)
     if len(request) > 3:
         option = arguments.expire_options(request)[0].decode()
         atomic.check_raft(conn, batches, f"{request[0].decode().upper()} with {option}")
         atomic.run_plan(conn, batches, atomic.expire(conn, batches, request), slot)
         return
-    _change_expiry(conn, batches, key, slot, ttl_ms, expiry_ms)
+    _change_expiry(conn, batches, key, slot, *arguments.expire_times(request))
 
 
 def persist(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -203,16 +201,8 @@ _OBJECT_HANDLERS: Final = {
 
 
 def object_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key` and `OBJECT HELP`."""
+    """Handle `OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key`."""
     subcommand = request[1].upper()
-    if subcommand == b"HELP":
-        lines = ("ENCODING <key>", "IDLETIME <key>", "REFCOUNT <key>")
-        conn.set_reply(slot, replies.array([replies.simple(line) for line in lines]))
-        return
-    if subcommand not in _OBJECT_HANDLERS and subcommand != b"FREQ":
-        raise unknown_subcommand("OBJECT", request)
-    if len(request) != 3:
-        raise wrong_arity(f"object|{subcommand.decode()}")
     if subcommand == b"FREQ":
         raise CommandError("ERR access frequency is not tracked, because DynaKV never evicts keys")
     _OBJECT_HANDLERS[subcommand](conn, batches, request, slot)
@@ -223,15 +213,9 @@ _memory_usage: Final = _key_info_handler(_usage, 2)
 
 def memory(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `MEMORY USAGE key [SAMPLES n]`, which returns the stored size of one row."""
-    subcommand = request[1].upper()
-    if subcommand != b"USAGE":
-        raise unknown_subcommand("MEMORY", request)
-    if len(request) not in (3, 5):
-        raise wrong_arity("memory|usage")
-    if len(request) == 5 and (
-        request[3].upper() != b"SAMPLES" or replies.parse_integer(request[4]) < 0
-    ):
-        raise CommandError(replies.SYNTAX_ERROR)
+    for name, count in zip_longest(request[3::2], request[4::2]):
+        if name.upper() != b"SAMPLES" or count is None or replies.parse_integer(count) < 0:
+            raise CommandError(SYNTAX_ERROR)
     _memory_usage(conn, batches, request, slot)
 
 
@@ -329,13 +313,21 @@ def renamenx(
 
 
 def copy(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `COPY source destination [REPLACE]`."""
-    options = [word.upper() for word in request[3:]]
-    if options not in ([], [b"REPLACE"]):
-        raise CommandError(SYNTAX_ERROR if b"DB" not in options else _COPY_TO_OTHER_DB)
+    """Handle `COPY source destination [DB n] [REPLACE]`. DB must name the selected database."""
+    replaces, keyspace = False, batches.keyspace
+    options = iter(request[3:])
+    for option in options:
+        if option.upper() == b"REPLACE":
+            replaces = True
+        elif option.upper() == b"DB" and (number := next(options, None)) is not None:
+            keyspace = conn.server.databases.get(replies.parse_integer(number), "")
+        else:
+            raise CommandError(SYNTAX_ERROR)
+    if keyspace != batches.keyspace:
+        raise CommandError(_COPY_TO_OTHER_DB)
     if request[1] == request[2]:
         raise CommandError("ERR source and destination objects are the same")
-    _Move(conn, batches, request, slot, replaces=bool(options)).read()
+    _Move(conn, batches, request, slot, replaces=replaces).read()
 
 
 # --- table entries -----------------------------------------------------------------------------
@@ -369,7 +361,7 @@ def _keyed_command(
 
 
 _MEMORY_ARITIES: Final = {b"USAGE": -3}
-_OBJECT_ARITIES: Final = {b"HELP": -2, b"FREQ": 3, **dict.fromkeys(_OBJECT_HANDLERS, 3)}
+_OBJECT_ARITIES: Final = {b"FREQ": 3, **dict.fromkeys(_OBJECT_HANDLERS, 3)}
 _EXPIRE_SUMMARY: Final = "Sets the expiry. NX, XX, GT and LT need a Raft keyspace."
 
 COMMANDS: Final = (

@@ -267,8 +267,6 @@ def script(conn: ClientState, request: Request) -> bytes:
 
 def _start_script(conn: ClientState, _: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle SCRIPT outside a Raft transaction, where LOAD can wait for a check of the syntax."""
-    if (error := _SCRIPT.subcommand_error(request)) is not None:
-        raise error
     if request[1].upper() == b"LOAD":
         _parse_flags(_check_size(request[2]))
         _start(conn, slot, partial(_load, conn, request[2]))

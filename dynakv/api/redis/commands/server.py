@@ -15,16 +15,18 @@ from dynakv.api.redis.commands.connection import REDIS_VERSION
 from dynakv.api.redis.commands.glob import matcher
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.arguments import check_pattern
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     ClientState,
     Command,
     CommandKind,
     LocalHandler,
-    unknown_subcommand,
     wrong_arity,
 )
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError, integer, text
+from dynakv.faults import isolate
+from dynakv.observability.rss import read_rss_bytes
 from dynakv.version import __version__
 
 Fields = dict[str, object]
@@ -33,15 +35,32 @@ Fields = dict[str, object]
 # --- INFO ------------------------------------------------------------------------------------
 
 
+def count_and_info(
+    conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+) -> None:
+    """Handle `INFO [section ...]`, and first update the key counts if they are requested."""
+    del batches
+    reply = isolate(
+        "replying to INFO", lambda: conn.set_reply(slot, info(conn, request)), conn.abort
+    )
+    if "Keyspace" in _requested_sections(request):
+        conn.server.key_counts.refresh(conn.server.databases.values(), reply)
+    else:
+        reply()
+
+
 def info(conn: ClientState, request: Request) -> bytes:
-    """Handle `INFO [section ...]`."""
+    """Return the reply to `INFO [section ...]`, with the latest key counts."""
+    lines: list[str] = []
+    for name in _requested_sections(request):
+        lines += [f"# {name}", *(f"{k}:{v}" for k, v in _SECTIONS[name](conn).items()), ""]
+    return replies.verbatim("\r\n".join(lines), conn.protocol)
+
+
+def _requested_sections(request: Request) -> list[str]:
     requested = {word.decode(errors="replace").lower() for word in request[1:]}
     all_sections = not requested or not requested.isdisjoint(("all", "default", "everything"))
-    lines: list[str] = []
-    for name, section in _SECTIONS.items():
-        if all_sections or name.lower() in requested:
-            lines += [f"# {name}", *(f"{k}:{v}" for k, v in section(conn).items()), ""]
-    return replies.verbatim("\r\n".join(lines), conn.protocol)
+    return [name for name in _SECTIONS if all_sections or name.lower() in requested]
 
 
 def _server_section(conn: ClientState) -> Fields:
@@ -70,8 +89,13 @@ def _clients_section(conn: ClientState) -> Fields:
 
 
 def _memory_section(_: ClientState) -> Fields:
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-    return {"used_memory_peak": peak, "maxmemory": 0, "maxmemory_policy": "noeviction"}
+    rss_bytes = read_rss_bytes()
+    peak_bytes = max(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024, rss_bytes)
+    fields: Fields = {}
+    for suffix, size in (("", rss_bytes), ("_rss", rss_bytes), ("_peak", peak_bytes)):
+        fields[f"used_memory{suffix}"] = size
+        fields[f"used_memory{suffix}_human"] = f"{size / (1 << 20):.2f}M"
+    return {**fields, "maxmemory": 0, "maxmemory_policy": "noeviction"}
 
 
 def _persistence_section(_: ClientState) -> Fields:
@@ -85,6 +109,7 @@ def _stats_section(conn: ClientState) -> Fields:
         "total_commands_processed": server.commands_received,
         "total_error_replies": server.error_replies,
         "rejected_connections": server.connections_rejected,
+        "evicted_keys": 0,
         "keyspace_hits": server.scheduler.reads - server.scheduler.misses,
         "keyspace_misses": server.scheduler.misses,
     }
@@ -106,6 +131,7 @@ def _cluster_section(_: ClientState) -> Fields:
 def _dynakv_section(conn: ClientState) -> Fields:
     header, layout = conn.server.node.header(), conn.server.node.layout()
     views = conn.server.node.member_views()
+    started_ms = [count.started_ms for count in conn.server.key_counts.latest.values()]
     return {
         "node_id": header.node_id,
         "cluster_id": f"{header.cluster_id:016x}",
@@ -114,6 +140,16 @@ def _dynakv_section(conn: ClientState) -> Fields:
         "members": len(layout.members),
         "members_up": sum(view.up for view in views.values()),
         "databases": ",".join(f"{i}={name}" for i, name in conn.server.databases.items()),
+        "key_counts_age_ms": max(conn.server.wall_ms() - min(started_ms), 0) if started_ms else -1,
+    }
+
+
+def _keyspace_section(conn: ClientState) -> Fields:
+    latest = conn.server.key_counts.latest
+    return {
+        f"db{number}": f"keys={count.keys},expires={count.expiring}"
+        for number, name in sorted(conn.server.databases.items())
+        if (count := latest.get(name)) is not None and count.keys
     }
 
 
@@ -127,6 +163,7 @@ _SECTIONS: Final[dict[str, Callable[[ClientState], Fields]]] = {
     "CPU": _cpu_section,
     "Cluster": _cluster_section,
     "DynaKV": _dynakv_section,
+    "Keyspace": _keyspace_section,
 }
 
 
@@ -137,20 +174,16 @@ def config(conn: ClientState, request: Request) -> bytes:
     """Handle `CONFIG GET pattern [pattern ...]` and `CONFIG RESETSTAT`, and reject changes."""
     subcommand = request[1].upper()
     if subcommand == b"GET":
-        if len(request) < 3:
-            raise wrong_arity("config|get")
         return _config_get(conn, request[2:])
     if subcommand == b"RESETSTAT":
         if conn.login is not None:
             conn.login.audit_change("CONFIG RESETSTAT", [])
         conn.server.reset_stats()
         return OK
-    if subcommand in (b"SET", b"REWRITE"):
-        raise CommandError(
-            f"ERR CONFIG {subcommand.decode()} is not supported: a node is configured by its file,"
-            " environment variables and flags; see `dynakv start --help`"
-        )
-    raise unknown_subcommand("CONFIG", request)
+    raise CommandError(
+        f"ERR CONFIG {subcommand.decode()} is not supported: a node is configured by its file,"
+        " environment variables and flags; see `dynakv start --help`"
+    )
 
 
 def _config_get(conn: ClientState, patterns: Iterable[bytes]) -> bytes:
@@ -187,11 +220,7 @@ def command(conn: ClientState, request: Request) -> bytes:
     known = conn.server.catalog
     if len(request) == 1:
         return replies.array([_describe_command(entry) for entry in known.values()])
-    subcommand = request[1].upper()
-    run = _COMMAND_SUBCOMMANDS.get(subcommand)
-    if run is None:
-        raise unknown_subcommand("COMMAND", request)
-    return run(conn, request)
+    return _COMMAND_SUBCOMMANDS[request[1].upper()](conn, request)
 
 
 def _command_count(conn: ClientState, request: Request) -> bytes:
@@ -292,7 +321,15 @@ def _local_command(
 
 
 COMMANDS: Final = (
-    _local_command("INFO", -1, info, "Returns this node's statistics, without a Keyspace section."),
+    Command(
+        "INFO",
+        -1,
+        "server",
+        "Returns this node's statistics, and the number of keys in the cluster.",
+        CommandKind.BARRIER,
+        local=info,
+        start=count_and_info,
+    ),
     _local_command(
         "CONFIG", -2, config, "Supports GET and RESETSTAT, but not SET.", _CONFIG_ARITIES
     ),

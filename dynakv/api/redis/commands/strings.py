@@ -18,7 +18,6 @@ from dynakv.api.redis.protocol.command import (
     Command,
     CommandKind,
     Support,
-    needs_raft,
     wrong_arity,
 )
 from dynakv.api.redis.protocol.parser import Request
@@ -180,8 +179,7 @@ def _value_reply(conn: ClientState, result: node_requests.Records | Failure) -> 
 
 def incrbyfloat(conn: ClientState, request: Request) -> bytes:
     """Reject `INCRBYFLOAT`, which neither leaderless nor Raft keyspaces support."""
-    if not conn.server.keyspaces.get(conn.batches.keyspace).raft:
-        raise needs_raft(request[0].decode(errors="replace").upper(), conn.batches.keyspace)
+    del conn, request
     raise CommandError(
         "ERR INCRBYFLOAT is not supported because floating-point results can differ between "
         "machines; store an integer in the smallest unit and use INCRBY; nothing was done"

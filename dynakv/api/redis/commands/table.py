@@ -5,13 +5,53 @@ The server looks up commands in this table, COMMAND reports it to clients, and t
 group, then update the page with the output of `as_markdown`.
 """
 
+from dataclasses import replace
 from typing import Final
 
 from dynakv.api.redis.commands import connection, flush, keys, scan, scripting, server, strings
-from dynakv.api.redis.protocol.command import Command
+from dynakv.api.redis.protocol import replies
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import ClientState, Command
+from dynakv.api.redis.protocol.parser import Request
+
+
+def _with_subcommand_handling(command: Command) -> Command:
+    """Add HELP to a command that has subcommands, and check the subcommand before its handler."""
+    if command.subcommands is None:
+        return command
+    names = sorted(name.decode() for name in {**command.subcommands, b"HELP": 2})
+    lines = [f"{command.name} <subcommand> [<arg> ...]. Subcommands are:", *names]
+    help_reply = replies.array([replies.simple(line) for line in lines])
+
+    def is_help(request: Request) -> bool:
+        if (error := checked.subcommand_error(request)) is not None:
+            raise error
+        return len(request) == 2 and request[1].upper() == b"HELP"
+
+    def local(conn: ClientState, request: Request) -> bytes:
+        assert command.local is not None
+        return help_reply if is_help(request) else command.local(conn, request)
+
+    def start(
+        conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+    ) -> None:
+        assert command.start is not None
+        if is_help(request):
+            conn.set_reply(slot, help_reply)
+        else:
+            command.start(conn, batches, request, slot)
+
+    checked = replace(
+        command,
+        subcommands={**command.subcommands, b"HELP": 2},
+        local=None if command.local is None else local,
+        start=None if command.start is None else start,
+    )
+    return checked
+
 
 CATALOG: Final[dict[str, Command]] = {
-    command.name: command
+    command.name: _with_subcommand_handling(command)
     for command in sorted(
         (
             *connection.COMMANDS,

@@ -7,7 +7,7 @@ An expiry is represented as a pair (ttl_ms, expiry_ms), in which at most one ele
 `ttl_ms` is relative to the time of the write, and `expiry_ms` is a Unix time.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dynakv import limits
@@ -25,6 +25,13 @@ EXPIRY_UNITS: Final = {
     b"EXAT": (1000, True),
     b"PXAT": (1, True),
 }
+# The group of each option. The options of one group exclude each other.
+_SET_OPTIONS: Final = {
+    **dict.fromkeys((*EXPIRY_UNITS, b"KEEPTTL"), "expiry"),
+    **dict.fromkeys((b"NX", b"XX"), "condition"),
+    b"GET": "get",
+}
+_GETEX_OPTIONS: Final = dict.fromkeys((*EXPIRY_UNITS, b"PERSIST"), "expiry")
 # The earliest possible absolute expiry. The node treats an expiry in the past as a delete.
 PAST_EXPIRY_MS: Final = 1
 
@@ -76,31 +83,32 @@ def set_options(request: Request) -> SetOptions:
 
     The syntax is `SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX] [GET]`.
     """
-    options = [option.upper() for option in request[3:]]
-    ttl_ms = expires_ms = 0
-    given: dict[bytes, bytes] = {}
-    raft_option = ""
-    position = 0
-    while position < len(options):
-        option = options[position]
-        position += 1
-        if option in (b"NX", b"XX", b"GET"):
-            raft_option = raft_option or option.decode()
-            group = option if option == b"GET" else b"condition"
-        elif option == b"KEEPTTL":
-            group = b"expiry"
-        elif option in EXPIRY_UNITS and position < len(options):
-            ttl_ms, expires_ms = parse_expiry_option(option, options[position], "set")
-            position += 1
-            group = b"expiry"
-        else:
+    given, times_ms = _parse_options(request[3:], _SET_OPTIONS, "set")
+    raft_option = next((word for group, word in given.items() if group != "expiry"), b"")
+    keep_ttl, condition = given.get("expiry") == b"KEEPTTL", given.get("condition", b"")
+    return SetOptions(*times_ms, keep_ttl, condition, "get" in given, raft_option.decode())
+
+
+def _parse_options(
+    words: Sequence[bytes], groups: Mapping[bytes, str], command: str
+) -> tuple[dict[str, bytes], tuple[int, int]]:
+    """Return the option that was chosen in each group, and the (ttl_ms, expiry_ms).
+
+    As in Redis, an option may be repeated, and only its last amount is checked and used.
+    """
+    given: dict[str, bytes] = {}
+    amount: bytes | None = None
+    rest = iter(words)
+    for word in rest:
+        option = word.upper()
+        group = groups.get(option)
+        if group is None or given.setdefault(group, option) != option:
             raise CommandError(SYNTAX_ERROR)
-        if group in given and group != b"GET":
+        if option in EXPIRY_UNITS and (amount := next(rest, None)) is None:
             raise CommandError(SYNTAX_ERROR)
-        given[group] = option
-    keep_ttl = given.get(b"expiry") == b"KEEPTTL"
-    condition = given.get(b"condition", b"")
-    return SetOptions(ttl_ms, expires_ms, keep_ttl, condition, b"GET" in given, raft_option)
+    if amount is None:
+        return given, (0, 0)
+    return given, parse_expiry_option(given["expiry"], amount, command)
 
 
 def getex_options(request: Request) -> tuple[int, int] | None:
@@ -112,15 +120,8 @@ def getex_options(request: Request) -> tuple[int, int] | None:
     Raises:
         CommandError: The options are invalid.
     """
-    match [option.upper() for option in request[2:]]:
-        case []:
-            return None
-        case [b"PERSIST"]:
-            return 0, 0
-        case [unit, amount] if unit in EXPIRY_UNITS:
-            return parse_expiry_option(unit, amount, "getex")
-        case _:
-            raise CommandError(SYNTAX_ERROR)
+    given, times_ms = _parse_options(request[2:], _GETEX_OPTIONS, "getex")
+    return times_ms if given else None
 
 
 def expire_times(request: Request) -> tuple[int, int]:

@@ -18,6 +18,7 @@ from dynakv import limits
 from dynakv.api.redis.lua.runtime import ScriptRuntime
 from dynakv.api.redis.protocol.batching import BatchScheduler, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.cursors import CursorCache
+from dynakv.api.redis.protocol.key_counts import KeyCounts
 from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.api.redis.protocol.memory import requests_bytes
 from dynakv.api.redis.protocol.parser import Request
@@ -79,7 +80,7 @@ class Command:
     # One line for COMMAND DOCS and the documentation. It names the differences from Redis.
     summary: str
     kind: CommandKind
-    local: LocalHandler | None = None  # the handler of a LOCAL command
+    local: LocalHandler | None = None  # the handler of a LOCAL command, and of INFO after MULTI
     start: AsyncHandler | None = None  # the handler of a KEYED or BARRIER command
     writes: bool = False
     # The positions of the keys among the arguments, as in Redis. `first_key` is 0 if there are no
@@ -323,6 +324,7 @@ class ServerState(Protocol):
     access: AccessControl | None
     scheduler: BatchScheduler
     keyspaces: KeyspaceCache
+    key_counts: KeyCounts
     catalog: dict[str, Command]  # by upper-case name, in the order of the documentation
     commands: dict[bytes, Command]  # by name in upper and in lower case
     cursors: CursorCache

@@ -418,7 +418,7 @@ class Connection(asyncio.Protocol):
         elif command is None:
             self._reject(unknown_command(request))
         elif not command.accepts_arity(len(request)):
-            self._reject(wrong_arity(command.name))
+            self._reject_arity(command)
         elif self.login is not None and (denial := self.login.check(command, request)) is not None:
             self._deny(command, self.login.denial_error(denial), denial.kind)
         elif self.queued is not None and not command.immediate:
@@ -441,6 +441,15 @@ class Connection(asyncio.Protocol):
             self.queued.aborted = True
         self.server.count_rejection(kind)
         self._reply(replies.error(str(error)))
+
+    def _reject_arity(self, command: Command) -> None:
+        error = wrong_arity(command.name)
+        if command.name == "EXEC":  # Redis ends the transaction whenever it rejects EXEC.
+            reason = str(error).removeprefix("ERR ")
+            error = CommandError(f"EXECABORT Transaction discarded because of: {reason}")
+            self.queued = None
+            self.watched.take()
+        self._reject(error)
 
     def _deny(self, command: Command, error: CommandError, kind: ErrorKind) -> None:
         self._reject(error, kind)

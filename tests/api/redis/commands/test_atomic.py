@@ -1,22 +1,19 @@
 """Tests of single commands in a Raft keyspace, including a comparison with the replies of Redis."""
 
-import shutil
-import socket
-import subprocess
-from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import hiredis
 import pytest
 
 from dynakv.core.statemachine import commands
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, ExpireRequest, PutRequest
 from tests.support.raft_groups import keys_in_groups
-from tests.support.redis import Client, encoded
+from tests.support.redis import Client
 from tests.support.redis_raft import RaftHarness
-from tests.support.redis_replies import SEQUENCES, CommandSequence, Err
+from tests.support.redis_replies import SEQUENCES, Err
+from tests.support.redis_server import SocketClient, running_redis_server
 
 
 @pytest.fixture
@@ -49,7 +46,6 @@ def test_the_same_commands_are_refused_in_leaderless_keyspaces(client: Client) -
         "SET a 1 NX",
         "WATCH a",
         "RENAME a b",
-        "INCRBYFLOAT a 1",
     ):
         assert "it needs a Raft keyspace" in client.error(command)
 
@@ -221,53 +217,10 @@ def test_conditions_are_checked_by_the_shard_group(raft: RaftHarness) -> None:
 # --- against a real Redis --------------------------------------------------------------------
 
 
-class Redis:
-    """A redis-server process with one connection to it."""
-
-    def __init__(self, port: int, folder: Path) -> None:
-        program = shutil.which("redis-server")
-        assert program is not None
-        arguments = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", str(folder)]
-        self._process = subprocess.Popen([program, *arguments], stdout=subprocess.PIPE, text=True)
-        assert self._process.stdout is not None
-        for line in self._process.stdout:
-            if "Ready to accept connections" in line:
-                break
-        self._socket = socket.create_connection(("127.0.0.1", port))
-        self._reader = hiredis.Reader()
-
-    def call(self, command: str) -> Any:
-        self._socket.sendall(encoded(command))
-        while (reply := self._reader.gets()) is False:
-            self._reader.feed(self._socket.recv(65536))
-        return reply
-
-    def stop(self) -> None:
-        self._socket.close()
-        self._process.terminate()
-        self._process.wait()
-        assert self._process.stdout is not None
-        self._process.stdout.close()
-
-
-@pytest.fixture
-def redis(tmp_path: Path) -> Iterator[Redis]:
-    if shutil.which("redis-server") is None:
-        pytest.skip("no redis-server here")
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    server = Redis(port, tmp_path)
-    yield server
-    server.stop()
-
-
-def run_sequence(server: Redis, sequence: CommandSequence) -> list[tuple[str, Any]]:
-    server.call("FLUSHALL")
-    return [(command, comparable(server.call(command))) for command, _ in sequence]
-
-
 @pytest.mark.slow
-def test_a_real_redis_gives_the_expected_replies(redis: Redis) -> None:
-    for name, sequence in SEQUENCES.items():
-        assert run_sequence(redis, sequence) == sequence, name
+def test_a_real_redis_gives_the_expected_replies(tmp_path: Path) -> None:
+    with running_redis_server(tmp_path) as port, closing(SocketClient(port)) as redis:
+        for name, sequence in SEQUENCES.items():
+            redis.call("FLUSHALL")
+            found = [(command, comparable(redis.call(command))) for command, _ in sequence]
+            assert found == sequence, name

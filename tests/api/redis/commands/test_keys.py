@@ -75,7 +75,7 @@ def test_an_expiry_in_the_past_deletes(client: Client, command: str) -> None:
         ("OBJECT FOO a", "ERR unknown subcommand 'FOO'. Try OBJECT HELP."),
         ("OBJECT ENCODING", "ERR wrong number of arguments for 'object|encoding' command"),
         ("MEMORY DOCTOR", "ERR unknown subcommand 'DOCTOR'. Try MEMORY HELP."),
-        ("MEMORY USAGE a SAMPLES", "ERR wrong number of arguments for 'memory|usage' command"),
+        ("MEMORY USAGE a SAMPLES", "ERR syntax error"),
         ("MEMORY USAGE a FOO 1", "ERR syntax error"),
     ],
 )

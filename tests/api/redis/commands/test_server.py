@@ -1,5 +1,8 @@
 """Tests of INFO, CONFIG, COMMAND and TIME."""
 
+from dynakv import limits
+from dynakv.api.redis.commands.table import CATALOG
+from dynakv.errors import ErrorKind, Failure
 from tests.support.redis import WALL_MS, Client, Harness
 
 
@@ -24,6 +27,45 @@ def test_info_reports_real_statistics(harness: Harness, client: Client) -> None:
     assert (stats["keyspace_hits"], stats["keyspace_misses"]) == ("1", "1")
     assert (stats["members"], stats["members_up"]) == ("3", "1")
     assert stats["databases"] == "0=default,1=cache"
+
+
+def test_info_reports_the_keys_and_the_memory(harness: Harness, client: Client) -> None:
+    assert "db0" not in info(client)
+    client.call("MSET a 1 b 2 c 3")
+    client.call("EXPIRE a 100")
+    for harness.node.differing_groups in (set(), {0, 1, 2, 3}):
+        stats = info(client)
+        assert (stats["db0"], stats.get("db1")) == ("keys=3,expires=1", None)
+    assert int(stats["used_memory_peak"]) >= int(stats["used_memory"]) > 1 << 20
+
+    harness.node.failing = lambda _, __: Failure(ErrorKind.UNAVAILABLE, "no quorum")
+    harness.now_ms += 5_000
+    stats = info(client)
+    assert (stats["db0"], stats["key_counts_age_ms"]) == ("keys=3,expires=1", "5000")
+
+
+def test_info_neither_waits_for_a_slow_count_nor_repeats_it_at_once(
+    harness: Harness, client: Client
+) -> None:
+    client.call("SET a 1")
+    client.send_all("INFO keyspace")
+    assert not client.replies()
+    harness.fire_timers()
+    assert client.replies() == [b"# Keyspace\r\n"]
+    harness.now_ms += 1_000
+    harness.run()
+    assert [delay_s for delay_s, _ in harness.timers] == [limits.redis.INFO_COUNT_PAUSE_FACTOR]
+    client.call("SET b 1")
+    assert info(client, "keyspace") == {"db0": "keys=1,expires=0"}
+    harness.fire_timers()
+    assert info(client, "keyspace") == {"db0": "keys=2,expires=0"}
+
+
+def test_every_command_with_subcommands_has_help(client: Client) -> None:
+    for name, command in CATALOG.items():
+        if command.subcommands is not None:
+            assert client.error(f"{name} nope").endswith(f"Try {name} HELP.")
+            assert client.call(f"{name} help")[1:] == sorted(command.subcommands)
 
 
 def test_info_returns_only_the_requested_sections(client: Client) -> None:

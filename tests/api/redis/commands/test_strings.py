@@ -86,7 +86,6 @@ def test_invalid_commands_get_the_errors_of_redis(
         "DECR a",
         "INCRBY a 2",
         "DECRBY a 2",
-        "INCRBYFLOAT a 2",
         "MSETNX a 1",
         "SET a 1 NX",
         "SET a 1 XX EX 10",
