@@ -20,7 +20,8 @@ from dynakv.reports.repairs import RepairStatus, build_repair_statuses
 from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies
 from dynakv.v1 import ring_pb2
 
-PROBLEMS_MAX: Final = 3  # In the summary line. All problems are listed below the tables.
+# The summary line includes notes and problems only while it stays within this length.
+SUMMARY_CHARACTERS_MAX: Final = 140
 
 
 class Health(Enum):
@@ -54,6 +55,7 @@ class ClusterStatus(Struct, frozen=True):
     repairs: list[RepairStatus] = []  # One for each leaderless keyspace.
     change: ChangeProgress | None = None  # The running ring change, if any.
     in_memory: bool = False  # The nodes use the `memory` storage engine, so nothing is durable.
+    notes: list[str] = []  # Remarks about the whole cluster that do not affect its health.
 
     @property
     def exit_code(self) -> int:
@@ -87,17 +89,14 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
         health = Health.UNAVAILABLE
     else:
         health = Health.DEGRADED if down or problems else Health.HEALTHY
-    effects = [
-        _describe_quorums(impacts, worst_case, recovering - fully_recovering),
-        *_describe_hints(nodes),
-        *_describe_blocked_gc(nodes),
-    ]
+    quorums = _describe_quorums(impacts, worst_case, recovering - fully_recovering)
     change = change_progress(layout)
     changing = [] if change is None else [change.summary]
     volatile = ["all data is in memory only"] if layout.in_memory else []
+    notes = [*_describe_hints(nodes), *_describe_blocked_gc(nodes), *changing, *volatile]
     return ClusterStatus(
         health=health,
-        summary=_summarize(health, nodes, [*effects, *changing, *volatile], problems),
+        summary=_summarize(health, nodes, quorums, problems, notes),
         layout_agreement=_describe_agreement(layout, nodes),
         cluster_id=f"{layout.cluster_id:016x}",
         epoch=layout.epoch,
@@ -107,6 +106,7 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
         repairs=build_repair_statuses(layout, nodes),
         change=change,
         in_memory=layout.in_memory,
+        notes=notes,
     )
 
 
@@ -203,16 +203,26 @@ def _most_common_layout(
 
 
 def _summarize(
-    health: Health, nodes: Sequence[NodeReport], effects: Sequence[str], problems: Sequence[str]
+    health: Health,
+    nodes: Sequence[NodeReport],
+    quorums: str,
+    problems: Sequence[str],
+    notes: Sequence[str],
 ) -> str:
-    """Return the summary line: health, node count, effect on keys, and the first problems."""
+    """Return the summary line: health, node count, effect on keys, and what else fits."""
     down = sum(node.state == "down" for node in nodes)
     count = len(nodes)
     node_count = f"{down} of {count} nodes down" if down else f"{count} of {count} nodes up"
-    parts = [f"{health.name} - {node_count}", *effects, *problems[:PROBLEMS_MAX]]
-    if len(problems) > PROBLEMS_MAX:
-        parts.append(f"and {len(problems) - PROBLEMS_MAX} more")
-    return "; ".join(parts)
+    summary = f"{health.name} - {node_count}; {quorums}"
+    if problems:
+        more = f"; and {len(problems) - 1} more" if len(problems) > 1 else ""
+        detailed = f"{summary}; {problems[0]}{more}"
+        counted = f"{summary}; {len(problems)} {'problems' if more else 'problem'}"
+        summary = detailed if len(detailed) <= SUMMARY_CHARACTERS_MAX else counted
+    for note in notes:
+        if len(f"{summary}; {note}") <= SUMMARY_CHARACTERS_MAX:
+            summary += f"; {note}"
+    return summary
 
 
 def _describe_hints(nodes: Sequence[NodeReport]) -> list[str]:

@@ -1,7 +1,8 @@
 """The ring report: each node's share of a keyspace, and how evenly the data is spread.
 
 The report is computed from the response of one node. A node's share is its fraction of all stored
-replicas, so the shares add up to 1 for any replication factor.
+replicas, so the shares add up to 1 for any replication factor. Its effective ownership is
+the fraction of the keys that it stores, as in `nodetool status KEYSPACE`, and adds up to N.
 """
 
 from collections import Counter
@@ -47,6 +48,7 @@ class RingNode(Struct, frozen=True):
     # The number that it would have with a perfect balance of weights and zones.
     ideal_groups: float
     share: float  # Its fraction of all replicas, from 0 to 1.
+    ownership: float  # The fraction of the token ring of which it stores a replica, from 0 to 1.
     stats: MemberStats | None = None  # None if gossip has brought none to the responding node.
 
 
@@ -161,6 +163,7 @@ def _build_nodes(
             groups=group_counts[m.node_id],
             ideal_groups=round(float(shares.get(m.node_id, 0)) * len(placement), 2),
             share=round(group_counts[m.node_id] / copies, 6) if copies else 0.0,
+            ownership=round(group_counts[m.node_id] / len(placement), 6) if placement else 0.0,
             stats=newest_stats([m]),
         )
         for m in members

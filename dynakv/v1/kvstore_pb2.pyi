@@ -483,14 +483,16 @@ class CountRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class CountResponse(_message.Message):
-    __slots__ = ("hlc", "count", "next_cursor")
+    __slots__ = ("hlc", "count", "next_cursor", "groups_counted")
     HLC_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     NEXT_CURSOR_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_COUNTED_FIELD_NUMBER: _ClassVar[int]
     hlc: int
     count: int
     next_cursor: bytes
-    def __init__(self, hlc: _Optional[int] = ..., count: _Optional[int] = ..., next_cursor: _Optional[bytes] = ...) -> None: ...
+    groups_counted: int
+    def __init__(self, hlc: _Optional[int] = ..., count: _Optional[int] = ..., next_cursor: _Optional[bytes] = ..., groups_counted: _Optional[int] = ...) -> None: ...
 
 class PipelineRequest(_message.Message):
     __slots__ = ("keyspace", "level", "r", "w", "steps", "max_age_ms", "cluster_id")

@@ -4,9 +4,10 @@ import json
 
 import pytest
 
+from dynakv.cli.admin.status.key_counts import KeyCount
 from dynakv.cli.admin.status.render import format_json, format_table
 from dynakv.node.state.problems import ProblemKind
-from dynakv.reports.cluster import ClusterStatus, Health, build_status
+from dynakv.reports.cluster import SUMMARY_CHARACTERS_MAX, ClusterStatus, Health, build_status
 from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -304,7 +305,7 @@ def test_the_cluster_is_unavailable_if_all_clocks_are_out_of_sync() -> None:
     result = status_with(**out_of_sync)
     assert result.health is Health.UNAVAILABLE
     assert result.problems[0] == "all clocks are out of sync, so no node accepts requests"
-    assert result.summary.endswith("; and 1 more")
+    assert result.summary.endswith(f"; {result.problems[0]}; and 3 more")
 
 
 def test_a_cluster_without_a_majority_names_the_nodes_to_start() -> None:
@@ -393,22 +394,44 @@ def test_the_table_of_a_degraded_cluster() -> None:
         n2=TIMED_OUT,
         n3=NodeReply(state(3, "n3"), status("n3", clock=pb.ClockStatus(), problems=problems), 12.3),
     )
-    assert (
-        format_table(result, color=False)
-        == f"""{result.summary}
-layout epoch 1 on 2 of 3 nodes; cluster ID {result.cluster_id}
+    lines = format_table(result, {"default": KeyCount(1_500, "estimate")}, color=False).splitlines()
+    assert lines[:2] == [
+        result.summary,
+        f"layout epoch 1 on 2 of 3 nodes; cluster ID {result.cluster_id}",
+    ]
+    assert [" ".join(line.split()) for line in lines[3:10]] == [
+        (
+            "STATE NODE ADDRESS DB SIZE READS/S P50/P99 MS WRITES/S P50/P99 MS PENDING CACHE HITS"
+            " CLOCK OFFSET UPTIME VERSION"
+        ),
+        "UP n1 n1:1 3.0 MiB 0 - 0 - 0 75.0 % - 3m12s 0.1.0",
+        "DOWN n2 n2:1 no answer within 1.2 s",
+        "UP n3 n3:1 3.0 MiB 0 - 0 - 0 75.0 % - (out of sync) 3m12s 0.1.0",
+        "",
+        "KEYSPACE KEYS PAIRS REPAIRED LAST FULL REPAIR SLOWEST REPAIR TOMBSTONES DUE GC BLOCKED BY",
+        "default ~1,500 0 of 3 none yet - 0 -",
+    ]
+    assert lines[-1] == "! n3 rejects requests because its clock is out of sync"
 
-STATE  NODE  ADDRESS  LATENCY  DB SIZE     CLOCK OFFSET  PENDING  CACHE HITS  UPTIME  STARTS  \
-VERSION
-UP     n1    n1:1      1.2 ms  3.0 MiB                -        0      75.0 %   3m12s       1  0.1.0
-DOWN   n2    n2:1     no answer within 1.2 s
-UP     n3    n3:1     12.3 ms  3.0 MiB  - (out of sync)        0      75.0 %   3m12s       1  0.1.0
 
-KEYSPACE  PAIRS REPAIRED  LAST FULL REPAIR  SLOWEST REPAIR  TOMBSTONES DUE  GC BLOCKED BY
-default   0 of 3                  none yet               -               0  -
+def test_the_table_shows_request_rates_and_latencies() -> None:
+    n1 = status("n1")
+    load = n1.load.requests
+    load.reads_per_s, load.read_p50_us, load.read_p99_us = 1_200, 800, 4_000
+    load.writes_per_s, load.write_p50_us, load.write_p99_us = 0.4, 2_000, 31_500
+    table = format_table(status_with(n1=NodeReply(state(3, "n1"), n1, 1.0)), color=False)
+    assert " 1,200 0.8/4.0 0.4 2.0/31.5 " in " ".join(table.split())
 
-! n3 rejects requests because its clock is out of sync"""
-    )
+
+def test_the_first_line_stays_short_and_the_rest_has_every_detail() -> None:
+    problems = {f"kind{i}": f"has problem {i}, which needs {'many ' * 20}words" for i in range(4)}
+    replies = {n: status(n, problems=problems) for n in ("n1", "n2", "n3")}
+    replies["n1"].hints.extend(hint_statuses(*((f"node-{i}", 5) for i in range(9))))
+    result = status_with(**{n: NodeReply(state(3, n), reply, 1.0) for n, reply in replies.items()})
+    first, *rest = format_table(result, color=False).splitlines()
+    assert len(first) <= SUMMARY_CHARACTERS_MAX
+    assert first.endswith("; 12 problems")
+    assert {f"! {problem}" for problem in result.problems} | {f"- {result.notes[0]}"} <= set(rest)
 
 
 def test_only_the_health_and_the_node_states_are_colored() -> None:

@@ -38,7 +38,7 @@ def test_the_last_full_repair_is_the_oldest_of_each_pairs_latest_repair() -> Non
         }
     )
     assert result.repairs == [RepairStatus("default", 3, 3, 4 * MINUTE, 730, 0, [])]
-    row = "default   3 of 3                 4m00s ago           730ms               0  -"
+    row = "?  3 of 3                 4m00s ago           730ms               0  -"
     assert row in format_table(result, color=False)
 
 
@@ -78,7 +78,7 @@ def test_raft_keyspaces_are_left_out() -> None:
     ]
 
 
-def test_a_single_node_has_no_pairs_and_no_table() -> None:
+def test_a_single_node_has_no_pairs() -> None:
     result = build_status(cluster_replies({"n1:1": NodeReply(state(1, "n1"), status("n1"), 1.0)}))
     assert result.repairs[0].pairs == 0
-    assert "PAIRS" not in format_table(result, color=False)
+    assert "default ? - - - - -" in " ".join(format_table(result, color=False).split())

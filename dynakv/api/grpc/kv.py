@@ -254,7 +254,12 @@ class KVStore:
             count += progress.advance(part)
             if progress.is_complete or time.monotonic() >= until_s:
                 cursor = encode_count_cursor(progress)
-                return pb.CountResponse(hlc=self._hlc(), count=count, next_cursor=cursor)
+                return pb.CountResponse(
+                    hlc=self._hlc(),
+                    count=count,
+                    next_cursor=cursor,
+                    groups_counted=progress.groups_counted,
+                )
 
     async def pipeline(
         self, request: pb.PipelineRequest, context: Context

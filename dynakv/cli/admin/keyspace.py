@@ -20,6 +20,7 @@ from dynakv.reports.keyspaces import build_keyspace_report
 from dynakv.v1 import keyspaces_pb2
 
 EXIT_UNKNOWN: Final = 3
+CHANGE_TIMEOUT_MS: Final = 10_000
 _LIST_ATTEMPTS: Final = 5
 _LIST_RETRY_S: Final = 0.2
 
@@ -39,9 +40,11 @@ def parse_default_ttl(text: str | None) -> timedelta | None:
     return timedelta(milliseconds=formats.parse_ttl_ms(text, "--default-ttl"))
 
 
-def send_change(endpoints: str | None, method: str, request: Any, timeout: str) -> int:
+def send_change(
+    endpoints: str | None, method: str, request: Any, timeout: str | None, output: formats.Output
+) -> int:
     """Call the RPC `method` with a keyspace change, print the result, and return the exit code."""
-    timeout_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+    timeout_ms = formats.request_timeout_ms(CHANGE_TIMEOUT_MS, timeout)
 
     async def send() -> Any:
         async with AdminConnection(settings.endpoints(endpoints)) as connection:
@@ -50,9 +53,14 @@ def send_change(endpoints: str | None, method: str, request: Any, timeout: str) 
             return await connection.administer(method, request, timeout_ms)
 
     try:
-        response = asyncio.run(send())
+        with formats.request_timeout(timeout):
+            response = asyncio.run(send())
     except UnknownOutcomeError as error:
         return terminal.report_error("dynakv-admin", error, {UnknownOutcomeError: EXIT_UNKNOWN})
+    if output is formats.Output.JSON:
+        keyspace_id = f"{response.keyspace_id:016x}"
+        print(json.dumps({"name": request.name, "id": keyspace_id, "epoch": response.epoch}))
+        return 0
     print(
         f"keyspace {request.name} {_PAST_TENSE[method]}: layout epoch {response.epoch},"
         f" ID {response.keyspace_id:016x}",
@@ -196,7 +204,9 @@ def _is_raft(keyspace: KeyspaceInfo) -> bool:
 
 
 def _format_ttl(keyspace: KeyspaceInfo) -> str:
-    return f"{keyspace.default_ttl_ms} ms" if keyspace.default_ttl_ms else "-"
+    return (
+        formats.format_exact_duration(keyspace.default_ttl_ms) if keyspace.default_ttl_ms else "-"
+    )
 
 
 def _json_fields(keyspace: KeyspaceInfo) -> Any:

@@ -16,6 +16,7 @@ from msgspec import Struct
 from dynakv.cli.admin.tasks import fetch_tasks
 from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection, NodeRoute
+from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.cli.common.terminal import EXIT_FAILED
 from dynakv.errors import UsageError
 from dynakv.reports.text import format_duration, format_size
@@ -24,7 +25,7 @@ from dynakv.v1.ring_pb2 import GetRingStateResponse
 
 REQUEST_TIMEOUT_MS: Final = 1_200
 POLL_INTERVAL_MS: Final = 500
-PROGRESS_INTERVAL_MS: Final = 2_000  # The minimum time between two progress messages.
+PROGRESS_INTERVAL_S: Final = 2.0  # The minimum time between two progress messages.
 
 
 class RepairOptions(Struct, frozen=True):
@@ -59,7 +60,8 @@ async def run(endpoints: list[str], options: RepairOptions) -> int:
     terminal.print_stderr(f"started {count} repair tasks on {len(task_ids)} of {len(routes)} nodes")
     if not options.wait_ms:
         return EXIT_FAILED if errors else 0
-    succeeded = await _wait_for_repairs(routes, task_ids, options)
+    with ProgressDisplay(PROGRESS_INTERVAL_S) as progress:
+        succeeded = await _wait_for_repairs(routes, task_ids, options, progress)
     return 0 if succeeded else EXIT_FAILED
 
 
@@ -102,7 +104,10 @@ async def _start(
 
 
 async def _wait_for_repairs(
-    routes: dict[str, NodeRoute], task_ids: dict[str, list[int]], options: RepairOptions
+    routes: dict[str, NodeRoute],
+    task_ids: dict[str, list[int]],
+    options: RepairOptions,
+    progress: ProgressDisplay,
 ) -> bool:
     """Poll and print progress until all repairs have succeeded. Return False on a timeout.
 
@@ -110,7 +115,6 @@ async def _wait_for_repairs(
     repair of a node is restarted.
     """
     deadline = time.monotonic() + options.wait_ms / 1000
-    printed_at = time.monotonic()
     finished: dict[str, list[pb.Task]] = {}  # The repair tasks of the nodes that have finished.
     last_errors: dict[str, str] = {}  # The latest failure of each node.
     error = ""
@@ -144,12 +148,8 @@ async def _wait_for_repairs(
                 continue
             error = _report_failure(node, node_tasks, last_errors) or error
             await _restart(node, routes, task_ids, options)
-        if time.monotonic() - printed_at >= PROGRESS_INTERVAL_MS / 1000:
-            printed_at = time.monotonic()
-            terminal.print_stderr(
-                f"{done} of {total} shard groups compared,"
-                f" {format_size(transferred_bytes)} transferred"
-            )
+        text = f"{done} of {total} shard groups compared"
+        progress.update(f"{text}, {format_size(transferred_bytes)} transferred", done, total)
     finished_tasks = [task for node_tasks in finished.values() for task in node_tasks]
     transferred_bytes = sum(task.bytes for task in finished_tasks)
     terminal.print_stderr(

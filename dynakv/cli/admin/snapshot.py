@@ -8,10 +8,12 @@ for the first node that responds.
 """
 
 import asyncio
+import json
 from typing import Final
 
 from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection, NodeRoute
+from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.cli.common.tables import align_columns, nodes_as_json
 from dynakv.reports.snapshots import SNAPSHOT_STATES, build_node_snapshots
 from dynakv.reports.text import format_duration, format_size
@@ -19,7 +21,7 @@ from dynakv.v1 import snapshots_pb2 as pb
 
 REQUEST_TIMEOUT_MS: Final = 5_000
 POLL_INTERVAL_MS: Final = 250
-POLLS_PER_PROGRESS_LINE: Final = 8
+PROGRESS_INTERVAL_S: Final = 2.0  # The minimum time between two progress lines of a node.
 EXIT_FAILED: Final = 1
 ALL_NODES: Final = "all"
 
@@ -27,7 +29,9 @@ ALL_NODES: Final = "all"
 SnapshotResponses = dict[str, pb.ListSnapshotsResponse | str]
 
 
-async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> int:
+async def create(
+    endpoints: list[str], nodes: str, name: str, *, wait: bool, json_output: bool = False
+) -> int:
     """Start a snapshot on each selected node, and wait for completion if `wait` is set.
 
     Return the exit code, which is 1 if any snapshot could not be started or has failed.
@@ -47,8 +51,13 @@ async def create(endpoints: list[str], nodes: str, name: str, *, wait: bool) -> 
             terminal.print_stderr(
                 f"{node}: {response.snapshot.name} started, writing to {response.snapshot.path}"
             )
+    if json_output:
+        print(json.dumps({"started": started}), flush=True)
     code = 0 if len(started) == len(routes) else EXIT_FAILED
-    return max(code, await _wait_for_snapshots(routes, started)) if wait else code
+    if not wait:
+        return code
+    with ProgressDisplay(PROGRESS_INTERVAL_S) as progress:
+        return max(code, await _wait_for_snapshots(routes, started, progress))
 
 
 async def show(endpoints: list[str], nodes: str, *, json_output: bool) -> int:
@@ -116,12 +125,14 @@ async def _fetch_snapshots(routes: dict[str, NodeRoute]) -> SnapshotResponses:
     return await fanout.call_each(routes, list_snapshots, REQUEST_TIMEOUT_MS)
 
 
-async def _wait_for_snapshots(routes: dict[str, NodeRoute], started: dict[str, str]) -> int:
+async def _wait_for_snapshots(
+    routes: dict[str, NodeRoute], started: dict[str, str], progress: ProgressDisplay
+) -> int:
     """Poll and print progress until every snapshot has completed or failed; return the exit code.
 
     `started` maps node IDs to snapshot names. Finished snapshots are removed from it.
     """
-    code, polls = 0, 0
+    code = 0
     while started:
         responses = await _fetch_snapshots({node: routes[node] for node in started})
         for node, response in responses.items():
@@ -133,8 +144,9 @@ async def _wait_for_snapshots(routes: dict[str, NodeRoute], started: dict[str, s
                 continue
             matches = [snapshot for snapshot in response.snapshots if snapshot.name == name]
             if matches and matches[-1].state == pb.SNAPSHOT_STATE_RUNNING:
-                if polls % POLLS_PER_PROGRESS_LINE == 0:
-                    terminal.print_stderr(f"{node}: {_format_progress(matches[-1])}")
+                running = matches[-1]
+                text = f"{node}: {_format_progress(running)}"
+                progress.update(text, running.bytes_done, running.bytes_estimated, node)
                 continue
             del started[node]
             if matches and matches[-1].state == pb.SNAPSHOT_STATE_COMPLETE:
@@ -148,7 +160,6 @@ async def _wait_for_snapshots(routes: dict[str, NodeRoute], started: dict[str, s
                 )
                 terminal.print_stderr(f"dynakv-admin: {node}: {name} failed: {error}")
                 code = EXIT_FAILED
-        polls += 1
         if started:
             await asyncio.sleep(POLL_INTERVAL_MS / 1000)
     return code

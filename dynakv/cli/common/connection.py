@@ -20,7 +20,7 @@ import grpc
 import grpc.aio
 
 from dynakv import limits
-from dynakv.cli.common import terminal
+from dynakv.cli.common import formats, terminal
 from dynakv.client import codec, settings
 from dynakv.client.cluster import channels
 from dynakv.client.security import tls
@@ -77,7 +77,8 @@ class _WrongNodeError(RefusedError):
 class AdminConnection:
     """A channel to the first reachable endpoint, opened on first use. Use it with `async with`.
 
-    In every method, a `timeout_ms` of 0 selects the node's default timeout.
+    In every method, a `timeout_ms` of 0 selects the node's default timeout. The user's `--timeout`
+    or DYNAKV_TIMEOUT overrides it, and may extend the time to connect.
 
     Attributes:
         endpoint: The endpoint of the most recent channel, or empty before the first call.
@@ -97,7 +98,7 @@ class AdminConnection:
         """
         self.endpoint = ""
         self.endpoints = list(endpoints)
-        self._connect_ms = connect_ms
+        self._connect_ms = max(connect_ms, formats.request_timeout_ms(connect_ms))
         self._metadata = settings.request_metadata()
         self._loader = CredentialLoader(credentials)
         self._failed_at_once: dict[str, None] = {}  # Endpoints that failed without a timeout.
@@ -221,6 +222,7 @@ class AdminConnection:
             RefusedError: Every reachable node refused the request.
             UnknownOutcomeError: `writes` is true, and the request may have been applied.
         """
+        timeout_ms = formats.request_timeout_ms(timeout_ms)
         refusal: RefusedError | None = None
         for endpoint in tuple(self.endpoints):
             if self._channel is None and not await self._connect(endpoint):

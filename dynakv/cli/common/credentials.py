@@ -60,8 +60,13 @@ class CredentialsGroup(TyperGroup):
                 options.append(word)
             else:
                 others.append(word)
-        ctx.meta[_COMMAND] = others
+        others = ctx.meta[_COMMAND] = self.arrange_command(ctx, others)
         return super().parse_args(ctx, options + others)
+
+    def arrange_command(self, ctx: Any, words: list[str]) -> list[str]:
+        """Return the other arguments in the order in which to parse them."""
+        del ctx
+        return words
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command with the credentials in the environment."""

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from dynakv.cli.common import terminal
+from dynakv.cli.common import formats, terminal
 from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.client.security.loader import CredentialLoader
 from dynakv.core.recipient import Recipient
@@ -48,8 +48,9 @@ async def query_cluster(
     up, or no node has responded yet. Failures of nodes are recorded in `NodeReply.error`.
     """
     _check_credentials(endpoints)
+    timeout_ms = formats.request_timeout_ms(timeout_ms)
     errors: list[DynaKVError] = []
-    busy_timeout_ms = max(timeout_ms, busy_timeout_ms)
+    busy_timeout_ms = formats.request_timeout_ms(max(timeout_ms, busy_timeout_ms))
     tasks: dict[str, asyncio.Task[None]] = {}
     replies: dict[str, NodeReply] = {}
 
@@ -115,6 +116,7 @@ async def first_ring_state(
         return await connection.ring_state(timeout_ms)
 
     _check_credentials(endpoints)
+    timeout_ms = formats.request_timeout_ms(timeout_ms)
     errors: list[DynaKVError] = []
     tasks = [asyncio.create_task(_call_node(_any_node(e), timeout_ms, state)) for e in endpoints]
     try:
@@ -144,6 +146,7 @@ async def newest_ring_state(
         return await connection.ring_state(timeout_ms)
 
     _check_credentials(endpoints)
+    timeout_ms = formats.request_timeout_ms(timeout_ms)
     errors: list[DynaKVError] = []
     results = await _call_each(
         {e: _any_node(e, cluster_id) for e in endpoints}, state, timeout_ms, errors
@@ -211,7 +214,7 @@ async def call_each(
     timeout_ms: int = DEFAULT_TIMEOUT_MS,
 ) -> dict[str, T | str]:
     """Run `call` against every node concurrently. Return a result or error message by node ID."""
-    return await _call_each(nodes, call, timeout_ms, [])
+    return await _call_each(nodes, call, formats.request_timeout_ms(timeout_ms), [])
 
 
 async def _call_each(

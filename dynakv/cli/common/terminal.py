@@ -63,21 +63,18 @@ _ParserError = cast(type[Exception], typer.BadParameter.__base__)
 def create_app(
     name: str,
     text: str,
-    default_action: Callable[[], None] | None = None,
     *,
     group: type[TyperGroup] | None = None,
 ) -> typer.Typer:
     """Create a Typer application with `--version` and no commands.
 
-    `default_action` runs if there are no arguments. Without it, the help is shown as a usage error.
     The help is plain text, because importing rich would take half of the 150 ms startup budget.
     """
     app = typer.Typer(
         name=name,
         cls=group,
         help=text,
-        no_args_is_help=default_action is None,
-        invoke_without_command=default_action is not None,
+        no_args_is_help=True,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
@@ -85,7 +82,6 @@ def create_app(
 
     @app.callback()
     def root(
-        ctx: typer.Context,
         version: bool = typer.Option(
             False,
             "--version",
@@ -95,8 +91,6 @@ def create_app(
         ),
     ) -> None:
         del version
-        if default_action is not None and ctx.invoked_subcommand is None:
-            default_action()
 
     root.__doc__ = text
     return app

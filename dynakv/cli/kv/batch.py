@@ -1,4 +1,4 @@
-"""The execution of `dynakv-cli batch`: apply the writes of a file, and report the failed lines.
+"""The execution of `dynakv-cli batch` and `import`: apply a file's writes, and report failed lines.
 
 Lines are sent in chunks of a few hundred, each as one pipeline of the client. Chunks are sent one
 after another and never contain a key twice, so lines take effect in file order even if part of a
@@ -11,7 +11,8 @@ bisected until the invalid ones are isolated.
 """
 
 import contextlib
-import sys
+import os
+import stat
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
@@ -22,6 +23,7 @@ from msgspec import Struct
 
 from dynakv import Client, PendingResult, Pipeline
 from dynakv.cli.common import terminal
+from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.cli.kv.batch_file import (
     BatchEntry,
     BatchOp,
@@ -32,16 +34,12 @@ from dynakv.cli.kv.batch_file import (
 )
 from dynakv.cli.kv.options import BatchFormat, find_keyspace
 from dynakv.errors import DynaKVError, RefusedError, UsageError
+from dynakv.reports.text import format_duration
 
 CHUNK_ENTRIES_MAX: Final = 200  # Larger chunks are barely faster, and a failure affects more lines.
 CHUNK_BYTES_MAX: Final = 1 << 20  # Total size of keys and values. A larger entry is sent alone.
 TRIES: Final = 6
 PAUSE_MS: Final = 100  # Delay after the first refusal. It doubles after each further one.
-
-
-# Interval between progress updates on a terminal, which overwrite one line.
-PROGRESS_S: Final = 0.2
-PROGRESS_FILE_S: Final = 10.0  # Interval between progress lines if stderr is not a terminal.
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NO_VALUE: Final = "the key has no value"
@@ -69,6 +67,7 @@ class Totals:
 
     def __init__(self) -> None:
         self.counts = dict.fromkeys(LineStatus, 0)
+        self.expired = 0  # Lines of an import that were skipped. They have no status.
 
     def add(self, status: LineStatus, count: int = 1) -> None:
         self.counts[status] += count
@@ -85,9 +84,17 @@ class Totals:
 
 
 def run_file(
-    client: Client, file: str, file_format: BatchFormat | None, keyspace: str, w: int | None
+    client: Client,
+    file: str,
+    file_format: BatchFormat | None,
+    keyspace: str,
+    w: int | None,
+    *,
+    is_import: bool = False,
 ) -> int:
     """Apply a batch file (`-` is stdin), and return the exit code of its most serious failure.
+
+    An import skips keys that have expired, and does not apply the keyspace's default TTL.
 
     Raises:
         UsageError: The file, the keyspace or `w` is invalid. Nothing has been written.
@@ -95,16 +102,21 @@ def run_file(
     with open_batch_file(file) as lines:
         parsed = parse_lines(lines, detect_format(file, file_format))
         # Detect the errors that would make every line fail.
-        replicas = find_keyspace(client, keyspace).n
+        target = find_keyspace(client, keyspace)
+        replicas = target.n
         if w is not None and w > replicas:
             raise UsageError(
                 f"--w = {w}: must be between 1 and {replicas}, the replicas of keyspace {keyspace}"
             )
         totals = Totals()
-        progress = Progress(totals)
+        if is_import:
+            parsed = _skip_expired(parsed, totals)
+        persist = is_import and bool(target.default_ttl_ms)
+        progress = Progress(totals, lines)
         ending = ""
         try:
-            run(client, parsed, w, totals, progress.report)
+            with progress.display:
+                run(client, parsed, w, totals, progress.report, persist=persist)
         except RefusedError as error:
             ending = str(error)
         except KeyboardInterrupt:
@@ -117,14 +129,29 @@ def run_file(
     return int(totals.worst)
 
 
+def _skip_expired(
+    lines: Iterable[BatchEntry | ParseError], totals: Totals
+) -> Iterator[BatchEntry | ParseError]:
+    """Omit the writes that have expired, because they would delete a key that exists by now."""
+    for line in lines:
+        if isinstance(line, BatchEntry) and 0 < line.expires_at_ms <= time.time() * 1000:
+            totals.expired += 1
+        else:
+            yield line
+
+
 def run(
     client: Client,
     lines: Iterable[BatchEntry | ParseError],
     w: int | None,
     totals: Totals,
     report: Callable[[Sequence[LineFailure]], None],
+    *,
+    persist: bool = False,
 ) -> None:
     """Apply all lines, count them in `totals`, and call `report` with each chunk's failures.
+
+    If `persist` is set, a second write removes the default TTL of each put that has no expiry.
 
     Raises:
         RefusedError: Every entry of a chunk was refused on every try. The cluster is unavailable,
@@ -139,6 +166,8 @@ def run(
         ]
         if entries:
             failures += _write_with_retries(client, entries, w)
+        if persist:
+            failures += _remove_default_ttl(client, entries, failures, w)
         for failure in failures:
             totals.add(failure.status)
         totals.add(LineStatus.DONE, len(chunk) - len(failures))
@@ -169,6 +198,24 @@ def split_into_chunks(
             keys.add(line.key)
     if chunk:
         yield chunk
+
+
+def _remove_default_ttl(
+    client: Client, entries: Sequence[BatchEntry], failures: Sequence[LineFailure], w: int | None
+) -> list[LineFailure]:
+    """Persist the keys that were put without an expiry, and return the further failures."""
+    failed = {failure.line for failure in failures}
+    persists = [
+        BatchEntry(entry.line, BatchOp.PERSIST, entry.key)
+        for entry in entries
+        if entry.op is BatchOp.PUT
+        and entry.line not in failed
+        and not (entry.ttl_ms or entry.expires_at_ms or entry.keep_ttl)
+    ]
+    return [
+        LineFailure(f.line, LineStatus.UNKNOWN, f"written, but may have the default TTL: {f.text}")
+        for f in (_write_with_retries(client, persists, w) if persists else ())
+    ]
 
 
 def _write_with_retries(
@@ -244,50 +291,41 @@ def _status_of(error: DynaKVError) -> LineStatus:
 
 
 class Progress:
-    """A reporter that prints failed lines and periodic progress to stderr."""
+    """A reporter that prints failed lines and the progress to stderr."""
 
-    def __init__(
-        self,
-        totals: Totals,
-        clock: Callable[[], float] = time.monotonic,
-        stream: TextIO | None = None,
-    ) -> None:
-        """Report on `totals`. `stream` defaults to stderr."""
+    def __init__(self, totals: Totals, file: TextIO) -> None:
+        """Report on `totals`. The position in a regular `file` gives the part that is done."""
+        self.display = ProgressDisplay()
         self._totals = totals
-        self._clock = clock
-        self._stream = stream or sys.stderr
-        self._is_terminal = self._stream.isatty()
-        self._started = self._last_printed = clock()
+        self._file = file
+        self._file_bytes = 0
+        with contextlib.suppress(OSError):  # The stream may have no file descriptor.
+            status = os.fstat(file.fileno())
+            self._file_bytes = status.st_size if stat.S_ISREG(status.st_mode) else 0
+        self._started_s = time.monotonic()
 
     def report(self, failed: Sequence[LineFailure]) -> None:
-        """Print the failures of a chunk, and the progress if an update is due."""
-        if failed and self._is_terminal:
-            self._write("\r\x1b[K")
+        """Print the failures of a chunk, and update the progress."""
         for first, last, outcome in _group_failures(failed):
             lines = f"line {first}" if first == last else f"lines {first} to {last}"
-            self._write(f"{lines}: {_STATUS_PREFIXES[outcome.status]}{outcome.text}\n")
-        now = self._clock()
-        if now - self._last_printed >= (PROGRESS_S if self._is_terminal else PROGRESS_FILE_S):
-            self._last_printed = now
-            self._write(f"\r\x1b[K{self._text()}" if self._is_terminal else f"{self._text()}\n")
+            terminal.print_stderr(f"{lines}: {_STATUS_PREFIXES[outcome.status]}{outcome.text}")
+        position = self._file.buffer.tell() if self._file_bytes else 0
+        self.display.update(self._text(), position, self._file_bytes)
 
     def end(self) -> None:
         """Print the final totals."""
-        self._write(f"\r\x1b[K{self._text()}\n" if self._is_terminal else f"{self._text()}\n")
+        terminal.print_stderr(self._text())
 
     def _text(self) -> str:
         counts = self._totals.counts
-        seconds = self._clock() - self._started
+        seconds = time.monotonic() - self._started_s
         parts = [f"{counts[LineStatus.DONE]:,} done"]
-        for status, name in _RESULT_NAMES.items():
-            if counts[status]:
-                parts.append(f"{counts[status]:,} {name}")
+        parts += [f"{counts[s]:,} {name}" for s, name in _RESULT_NAMES.items() if counts[s]]
+        if self._totals.expired:
+            parts.append(f"{self._totals.expired:,} expired and skipped")
         rate = self._totals.lines / seconds if seconds > 0 else 0.0
-        return f"{', '.join(parts)} in {seconds:.1f} s ({rate:,.0f} lines/s)"
-
-    def _write(self, text: str) -> None:
-        self._stream.write(text)
-        self._stream.flush()
+        duration = format_duration(round(seconds * 1000))
+        return f"{', '.join(parts)} in {duration} ({rate:,.0f} lines/s)"
 
 
 _STATUS_PREFIXES: Final = {

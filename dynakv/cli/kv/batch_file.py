@@ -7,7 +7,7 @@
     {"op": "expire", "key": "k", "ttl_ms": 30000}
     {"op": "persist", "key": "k"}
 
-`op` defaults to put, so the output of `dynakv-cli list -o json` is a valid batch file. The first
+`op` defaults to put, so the output of `dynakv-cli export` is a valid batch file. The first
 row of a CSV file names its columns, which have the same names as the JSON fields. An empty cell
 counts as not given, except for the value of a put. A CSV row can span lines, but a JSON object
 cannot.
@@ -67,7 +67,7 @@ FIELDS: Final = {
     BatchOp.EXPIRE: {"key", "key_base64", "ttl", "ttl_ms", "expires_at_ms"},
     BatchOp.PERSIST: {"key", "key_base64"},
 }
-_IGNORED: Final = {"op", "stamp"}  # The output of `list -o json` includes a stamp.
+_IGNORED: Final = {"op", "stamp"}  # The output of `export` includes a stamp.
 _NAMES: Final = _IGNORED.union(*FIELDS.values())
 _LINE_CHARACTERS_MAX: Final = 16 << 20  # Enough for the largest value in base64 or with escapes.
 

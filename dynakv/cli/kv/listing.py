@@ -1,4 +1,4 @@
-"""Reading the results of `dynakv-cli list` in chunks, retrying pages that the cluster refused."""
+"""Reading the results of a listing in chunks, retrying pages that the cluster refused."""
 
 import time
 from collections.abc import Iterator

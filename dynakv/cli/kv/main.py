@@ -4,19 +4,22 @@ Each command parses its arguments, calls `dynakv.Client` and prints the result. 
 it gRPC, is imported only when a command runs, so that `--help` starts quickly.
 """
 
+import math
 import os
 from datetime import timedelta
-from typing import Annotated, Final, NoReturn
+from typing import Annotated, ClassVar, Final, NoReturn
 
 import typer
 
 from dynakv import limits
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.credentials import CredentialsGroup
+from dynakv.cli.common.formats import Output, OutputOption
+from dynakv.cli.common.program import ProgramGroup
 from dynakv.cli.common.terminal import EXIT_CODES, EXIT_NOT_FOUND
 from dynakv.cli.kv import listing, output
 from dynakv.cli.kv.options import (
     BatchFormat,
+    End,
     Endpoints,
     KeepTtl,
     Key,
@@ -24,20 +27,24 @@ from dynakv.cli.kv.options import (
     Level,
     NegativeNumberCommand,
     OutputFormat,
+    PageTimeout,
+    Prefix,
     Raw,
     Replicas,
+    Start,
     Timeout,
     Ttl,
     Value,
     check_replicas,
     open_client,
+    parse_range,
     parse_ttl,
     read_value,
 )
 from dynakv.client import settings
 from dynakv.client.results import ANY_VALUE, AnyValue, CasResult, Stamp
 from dynakv.errors import UnknownOutcomeError, UsageError
-from dynakv.reports.text import format_stamp, parse_stamp
+from dynakv.reports.text import format_duration, format_stamp, parse_stamp
 
 HELP: Final = """Read and write the keys of a DynaKV cluster. Without a command, start a prompt.
 
@@ -48,13 +55,14 @@ Put -- before a key or value that starts with a dash, unless it is a negative nu
 """
 
 
-def _start_prompt() -> None:
-    shell()
+class KvGroup(ProgramGroup):
+    """The commands of `dynakv-cli`, with the names that redis-cli and etcdctl use as aliases."""
+
+    default_command = "shell"
+    aliases: ClassVar[dict[str, str]] = {"set": "put", "del": "delete"}
 
 
-app: Final[typer.Typer] = terminal.create_app(
-    "dynakv-cli", HELP, _start_prompt, group=CredentialsGroup
-)
+app: Final[typer.Typer] = terminal.create_app("dynakv-cli", HELP, group=KvGroup)
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -80,11 +88,14 @@ def put(
     ] = None,
     level: Level = None,
     w: Annotated[int | None, Replicas] = None,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
 ) -> None:
-    """Write a key and print OK with the write's stamp (its version).
+    """Write a key (alias: set).
+
+    Prints OK with the write's stamp (its version).
 
     Exits with 1 if an --if-* condition does not hold. Conditions need a Raft keyspace.
     """
@@ -106,15 +117,21 @@ def put(
             result = client.compare_and_set(
                 raw_key, expected, content, ttl=lifetime, keep_ttl=keep_ttl
             )
-            _print_cas_result(key, result, "a value")
+            _print_cas_result(key, result, "a value", output_format)
         else:
-            _print_ok(client.put(raw_key, content, ttl=lifetime, keep_ttl=keep_ttl, w=w).stamp)
+            _print_ok(
+                client.put(raw_key, content, ttl=lifetime, keep_ttl=keep_ttl, w=w).stamp,
+                output_format,
+            )
 
 
 @app.command(cls=NegativeNumberCommand)
 def get(
     key: Key,
     *,
+    prefix: Annotated[
+        bool, typer.Option("--prefix", help="Print all keys that start with KEY, as list does.")
+    ] = False,
     raw: Raw = False,
     output_format: Annotated[
         OutputFormat | None,
@@ -140,10 +157,17 @@ def get(
 ) -> None:
     """Print the value of a key.
 
-    Exits with 1 if the key does not exist.
+    Exits with 1 if the key does not exist. With --prefix, it is not an error if no key matches.
     """
     if raw and output_format not in (None, OutputFormat.RAW):
         raise UsageError("--raw and --output exclude each other")
+    output_format = OutputFormat.RAW if raw else output_format
+    if prefix:
+        if stamp or any(option is not None for option in (max_age, level, r)):
+            raise UsageError("--prefix excludes --stamp, --max-age, --level and --r")
+        shown = output_format or OutputFormat.TABLE
+        list_keys(key, output_format=shown, keyspace=keyspace, timeout=timeout, endpoints=endpoints)
+        return
     check_replicas("--r", r, level)
     staleness = None
     if max_age is not None:
@@ -159,7 +183,7 @@ def get(
         terminal.print_stderr(output.format_metadata(entry))
     if entry is None or entry.value is None:
         _exit_not_found(key, "has no value")
-    output.write(output.format_entry(entry, OutputFormat.RAW if raw else output_format))
+    output.write(output.format_entry(entry, output_format))
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -168,20 +192,21 @@ def delete(
     *,
     level: Level = None,
     w: Annotated[int | None, Replicas] = None,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
 ) -> None:
-    """Delete keys one by one, and print OK with a stamp (version) for each.
+    """Delete keys one by one (alias: del).
 
-    It is not an error if a key does not exist.
+    Prints OK with a stamp (version) for each key. It is not an error if a key does not exist.
     """
     check_replicas("--w", w, level)
     raw_keys = [formats.parse_key(key) for key in keys]
     with open_client(endpoints, keyspace, timeout, level) as client:
         for key in raw_keys:
             # Print each result at once, so that a later failure does not hide it.
-            _print_ok(client.delete(key, w=w).stamp)
+            _print_ok(client.delete(key, w=w).stamp, output_format)
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -191,6 +216,7 @@ def expire(
     *,
     level: Level = None,
     w: Annotated[int | None, Replicas] = None,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
@@ -204,7 +230,7 @@ def expire(
     with open_client(endpoints, keyspace, timeout, level) as client:
         if not client.expire(formats.parse_key(key), lifetime, w=w):
             _exit_not_found(key, "has no value")
-    print("OK")
+    output.print_result(output_format, "OK", applied=True)
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -213,6 +239,7 @@ def persist(
     *,
     level: Level = None,
     w: Annotated[int | None, Replicas] = None,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
@@ -225,61 +252,139 @@ def persist(
     with open_client(endpoints, keyspace, timeout, level) as client:
         if not client.persist(formats.parse_key(key), w=w):
             _exit_not_found(key, "has no value, or no expiry")
-    print("OK")
+    output.print_result(output_format, "OK", applied=True)
+
+
+@app.command("ttl", cls=NegativeNumberCommand)
+def show_ttl(
+    key: Key,
+    *,
+    level: Level = None,
+    r: Annotated[int | None, Replicas] = None,
+    output_format: OutputOption = Output.TABLE,
+    keyspace: Keyspace = "default",
+    timeout: Timeout = None,
+    endpoints: Endpoints = None,
+) -> None:
+    """Print the time until a key expires, or "never".
+
+    The JSON output has ttl_ms, which is null for "never". Exits with 1 if the key does not exist.
+    """
+    check_replicas("--r", r, level)
+    with open_client(endpoints, keyspace, timeout, level) as client:
+        seconds = client.ttl(formats.parse_key(key), r=r)
+    if seconds is None:
+        _exit_not_found(key, "has no value")
+    ttl_ms = None if math.isinf(seconds) else round(seconds * 1000)
+    text = "never" if ttl_ms is None else format_duration(ttl_ms)
+    output.print_result(output_format, text, ttl_ms=ttl_ms)
 
 
 @app.command("list", cls=NegativeNumberCommand)
 def list_keys(
-    prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="List only keys with this prefix.")
-    ] = "",
+    prefix: Prefix = "",
     *,
-    start: Annotated[str, typer.Option("--start", metavar="KEY", help="Start at this key.")] = "",
-    end: Annotated[str, typer.Option("--end", metavar="KEY", help="Stop before this key.")] = "",
+    start: Start = "",
+    end: End = "",
     limit: Annotated[
         str | None, typer.Option("--limit", metavar="N", help="List at most N keys. [default: all]")
     ] = None,
     keys_only: Annotated[bool, typer.Option("--keys-only", help="Do not print values.")] = False,
-    count: Annotated[bool, typer.Option("--count", help="Print only the number of keys.")] = False,
     output_format: Annotated[
         OutputFormat,
         typer.Option("--output", "-o", help="Output format. Only the table truncates long values."),
     ] = OutputFormat.TABLE,
     keyspace: Keyspace = "default",
-    timeout: Annotated[
-        str | None,
-        typer.Option("--timeout", metavar="TIME", help="Timeout per page. [default: 10s]"),
-    ] = None,
+    timeout: PageTimeout = None,
     endpoints: Endpoints = None,
 ) -> None:
     """List keys and their values in byte order.
 
-    The listing is not a snapshot. The JSON output has one line per key, and `batch` can read it to
-    write the same keys again.
+    The listing is not a snapshot. The JSON output has one line per key.
     """
-    if prefix and (start or end):
-        raise UsageError("PREFIX excludes --start and --end")
+    keys = parse_range(prefix, start, end)
     keys_max = None if limit is None else formats.parse_count(limit, "--limit")
+    page_keys = min(keys_max or limits.api.LIST_KEYS_MAX, limits.api.LIST_KEYS_MAX)
     formatter = output.ListFormatter(output_format, keys_only=keys_only)
-    total = 0
-    with open_client(endpoints, keyspace, timeout or f"{listing.TIMEOUT_MS}ms") as client:
-        common, first, last = (os.fsencode(key) or None for key in (prefix, start, end))
-        if count and keys_max is None:  # With a limit, listing the first keys is less work.
-            print(client.count(prefix=common, start=first, end=last))
-            return
-        entries = client.list(
-            prefix=common,
-            start=first,
-            end=last,
-            keys_only=keys_only or count,
-            page_keys=min(keys_max or limits.api.LIST_KEYS_MAX, limits.api.LIST_KEYS_MAX),
-        )
+    with open_client(endpoints, keyspace, timeout, None, listing.TIMEOUT_MS) as client:
+        entries = client.list(**keys, keys_only=keys_only, page_keys=page_keys)
         for chunk in listing.read_in_chunks(entries, keys_max):
-            total += len(chunk)
-            if not count:
-                output.write(formatter.format(chunk))
-    if count:
-        print(total)
+            output.write(formatter.format(chunk))
+
+
+@app.command(cls=NegativeNumberCommand)
+def count(
+    prefix: Prefix = "",
+    *,
+    start: Start = "",
+    end: End = "",
+    output_format: OutputOption = Output.TABLE,
+    keyspace: Keyspace = "default",
+    timeout: PageTimeout = None,
+    endpoints: Endpoints = None,
+) -> None:
+    """Print the number of keys.
+
+    The nodes count the keys without sending them. The count is not a snapshot.
+    """
+    keys = parse_range(prefix, start, end)
+    with open_client(endpoints, keyspace, timeout, None, listing.TIMEOUT_MS) as client:
+        total = client.count(**keys)
+    output.print_result(output_format, str(total), count=total)
+
+
+@app.command(cls=NegativeNumberCommand)
+def export(
+    file: Annotated[
+        str, typer.Argument(metavar="[FILE]", help="The file to create, or - for stdout.")
+    ] = "-",
+    *,
+    prefix: Annotated[
+        str, typer.Option("--prefix", metavar="PREFIX", help="Only keys with this prefix.")
+    ] = "",
+    start: Start = "",
+    end: End = "",
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="Replace FILE if it exists.")
+    ] = False,
+    keyspace: Keyspace = "default",
+    timeout: PageTimeout = None,
+    endpoints: Endpoints = None,
+) -> None:
+    """Write the keys of a keyspace to a file, for import.
+
+    Each line is a JSON object with a key, its value and its expiry time. Binary data is written as
+    base64. The export is not a snapshot. FILE appears only when it is complete, is readable only by
+    you, and is not encrypted.
+    """
+    from dynakv.cli.kv.export import export_keys
+
+    keys = parse_range(prefix, start, end)
+    with open_client(endpoints, keyspace, timeout, None, listing.TIMEOUT_MS) as client:
+        export_keys(client, keys, file, overwrite=overwrite)
+
+
+@app.command("import", cls=NegativeNumberCommand)
+def import_keys(
+    file: Annotated[str, typer.Argument(metavar="FILE", help="An export, or - for stdin.")],
+    *,
+    level: Level = None,
+    w: Annotated[int | None, Replicas] = None,
+    keyspace: Keyspace = "default",
+    timeout: Timeout = None,
+    endpoints: Endpoints = None,
+) -> None:
+    """Write the keys of an export into a keyspace.
+
+    Keys keep their expiry times, even if the keyspace has a default TTL, and keys that have expired
+    since the export are skipped. Existing keys are overwritten, so you can repeat an import that
+    failed. The exit codes are those of batch.
+    """
+    from dynakv.cli.kv.batch import run_file
+
+    check_replicas("--w", w, level)
+    with open_client(endpoints, keyspace, timeout, level) as client:
+        raise typer.Exit(run_file(client, file, BatchFormat.JSON, keyspace, w, is_import=True))
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -322,6 +427,7 @@ def cas(
     *,
     ttl: Ttl = None,
     keep_ttl: KeepTtl = False,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
@@ -337,7 +443,7 @@ def cas(
         result = client.compare_and_set(
             raw_key, os.fsencode(expected), content, ttl=lifetime, keep_ttl=keep_ttl
         )
-    _print_cas_result(key, result, "another value")
+    _print_cas_result(key, result, "another value", output_format)
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -345,6 +451,7 @@ def append(
     key: Key,
     value: Value = None,
     *,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
@@ -352,7 +459,8 @@ def append(
     """Append to a value and print its new length in bytes (Raft only)."""
     raw_key, suffix = formats.parse_key(key), read_value(value)
     with open_client(endpoints, keyspace, timeout) as client:
-        print(client.append(raw_key, suffix), flush=True)
+        length = client.append(raw_key, suffix)
+    output.print_result(output_format, str(length), bytes=length)
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -360,6 +468,7 @@ def incr(
     key: Key,
     by: Annotated[int, typer.Argument(metavar="[BY]", help="The amount; may be negative.")] = 1,
     *,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
@@ -368,7 +477,8 @@ def incr(
     if abs(by) >= 1 << 63:
         raise UsageError(f"BY = {by}: must be between -{(1 << 63) - 1} and {(1 << 63) - 1}")
     with open_client(endpoints, keyspace, timeout) as client:
-        print(client.increment(formats.parse_key(key), by), flush=True)
+        value = client.increment(formats.parse_key(key), by)
+    output.print_result(output_format, str(value), value=value)
 
 
 @app.command(cls=NegativeNumberCommand)
@@ -376,6 +486,7 @@ def getdel(
     key: Key,
     *,
     raw: Raw = False,
+    output_format: OutputOption = Output.TABLE,
     keyspace: Keyspace = "default",
     timeout: Timeout = None,
     endpoints: Endpoints = None,
@@ -392,18 +503,23 @@ def getdel(
             raise UnknownOutcomeError(f"the key may have been deleted: {reason}") from None
     if value is None:
         _exit_not_found(key, "has no value")
-    output.write(value if raw else value + b"\n")
+    if output_format is Output.JSON:
+        output.write(output.format_value_json(os.fsencode(key), value))
+    else:
+        output.write(value if raw else value + b"\n")
 
 
 @app.command(cls=NegativeNumberCommand)
-def shell(*, keyspace: Keyspace = "default", endpoints: Endpoints = None) -> None:
+def shell(
+    *, keyspace: Keyspace = "default", timeout: Timeout = None, endpoints: Endpoints = None
+) -> None:
     """Run commands from an interactive prompt or from stdin.
 
     Type `help` at the prompt for a list of the commands.
     """
     from dynakv.cli.kv import repl
 
-    raise typer.Exit(repl.run(app, settings.endpoints(endpoints), keyspace))
+    raise typer.Exit(repl.run(app, settings.endpoints(endpoints), keyspace, timeout))
 
 
 def main() -> NoReturn:
@@ -411,14 +527,15 @@ def main() -> NoReturn:
     terminal.run("dynakv-cli", app, EXIT_CODES)
 
 
-def _print_ok(stamp: Stamp) -> None:
-    print("OK", format_stamp(stamp.time, stamp.writer), flush=True)
+def _print_ok(stamp: Stamp, output_format: Output) -> None:
+    text = format_stamp(stamp.time, stamp.writer)
+    output.print_result(output_format, f"OK {text}", stamp=text)
 
 
-def _print_cas_result(key: str, result: CasResult, mismatch: str) -> None:
+def _print_cas_result(key: str, result: CasResult, mismatch: str, output_format: Output) -> None:
     """Print OK if the write was applied. Otherwise report that the key has `mismatch`, and exit."""
     if result.stamp is not None:
-        _print_ok(result.stamp)
+        _print_ok(result.stamp, output_format)
         return
     found = result.found
     state = "no value"

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 from enum import Enum
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated, Any, TypedDict
 
 import typer
 from typer.core import TyperCommand
@@ -50,9 +50,20 @@ Replicas = typer.Option(metavar="N", help="Number of replicas to wait for, inste
 Timeout = Annotated[
     str | None,
     typer.Option(
-        "--timeout", metavar="TIME", help="Timeout per node, such as 500ms. [default: 2s]"
+        "--timeout",
+        metavar="TIME",
+        help="Timeout per node, such as 500ms. [default: $DYNAKV_TIMEOUT, else 2s]",
     ),
 ]
+PageTimeout = Annotated[
+    str | None,
+    typer.Option(
+        "--timeout", metavar="TIME", help="Timeout per page. [default: $DYNAKV_TIMEOUT, else 10s]"
+    ),
+]
+Prefix = Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")]
+Start = Annotated[str, typer.Option("--start", metavar="KEY", help="Start at this key.")]
+End = Annotated[str, typer.Option("--end", metavar="KEY", help="Stop before this key.")]
 Ttl = Annotated[
     str | None,
     typer.Option("--ttl", metavar="TIME", help="Expire the key after this time: 30s, 12h, 7d."),
@@ -74,6 +85,14 @@ class BatchFormat(Enum):
 
     JSON = "json"
     CSV = "csv"
+
+
+class KeyRange(TypedDict):
+    """The arguments that select the keys of `Client.list` and `Client.count`."""
+
+    prefix: bytes | None
+    start: bytes | None
+    end: bytes | None
 
 
 class NegativeNumberCommand(TyperCommand):
@@ -105,15 +124,14 @@ def open_client(
     keyspace: str,
     timeout: str | None = None,
     level: ConsistencyLevel | None = None,
+    default_timeout_ms: int = limits.defaults.REQUEST_TIMEOUT_MS,
 ) -> Iterator["dynakv.Client"]:
     """Yield a client for one command, configured from the command's options.
 
     The client tries each endpoint once, in order, so that a command fails quickly if the cluster is
     down. Errors from the block are raised again with a message that suits the command line.
     """
-    attempt_ms = limits.defaults.REQUEST_TIMEOUT_MS
-    if timeout is not None:
-        attempt_ms = formats.parse_duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
+    attempt_ms = formats.request_timeout_ms(default_timeout_ms, timeout)
     addresses = ordered_endpoints(endpoints)
     with dynakv.Client(
         addresses,
@@ -146,6 +164,14 @@ def check_replicas(flag: str, replicas: int | None, level: ConsistencyLevel | No
         )
     if level is not None:
         raise UsageError(f"{flag} and --level exclude each other")
+
+
+def parse_range(prefix: str, start: str = "", end: str = "") -> KeyRange:
+    """Parse PREFIX, `--start` and `--end`. Raise UsageError if they exclude each other."""
+    if prefix and (start or end):
+        raise UsageError("PREFIX excludes --start and --end")
+    common, first, last = (os.fsencode(key) or None for key in (prefix, start, end))
+    return KeyRange(prefix=common, start=first, end=last)
 
 
 def parse_ttl(ttl: str | None, *, keep_ttl: bool) -> timedelta | None:

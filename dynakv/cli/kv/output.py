@@ -1,7 +1,7 @@
 """The output formats of `dynakv-cli get` and `dynakv-cli list`: table, JSON and raw bytes.
 
 In JSON, a key or value that is not valid UTF-8 appears as `key_base64` or `value_base64`, so no
-data is lost. `dynakv-cli batch` reads both forms.
+data is lost. `dynakv-cli import` reads both forms.
 """
 
 import base64
@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from dynakv.cli.common.formats import Output
 from dynakv.cli.kv.options import OutputFormat
 from dynakv.client.results import Entry
 from dynakv.reports.text import escape_bytes, format_stamp, format_time, truncate_bytes
@@ -23,6 +24,17 @@ def write(raw: bytes) -> None:
     sys.stdout.flush()
     sys.stdout.buffer.write(raw)
     sys.stdout.buffer.flush()
+
+
+def print_result(output_format: Output, text: str, **fields: object) -> None:
+    """Print the result of a command: `text`, or `fields` as one line of JSON."""
+    print(json.dumps(fields) if output_format is Output.JSON else text, flush=True)
+
+
+def format_value_json(key: bytes, value: bytes) -> bytes:
+    """Format a key and a value without metadata as one line of JSON."""
+    fields = _json_field("key", key) | _json_field("value", value)
+    return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
 
 
 def format_entry(entry: Entry, output_format: OutputFormat | None) -> bytes:

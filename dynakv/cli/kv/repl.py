@@ -29,16 +29,20 @@ NAME: Final = "dynakv-cli"
 HISTORY_LINES_MAX: Final = 1_000
 
 HELP: Final = """\
-put KEY VALUE           write a key; add --ttl 30s to make it expire
-get KEY                 print the value of a key
-delete KEY...           delete keys
+put KEY VALUE           write a key (alias: set); add --ttl 30s to make it expire
+get KEY                 print the value of a key; add --prefix for all keys that start with KEY
+delete KEY...           delete keys (alias: del)
+ttl KEY                 print the time until a key expires
 expire KEY TIME         make a key expire after a time, such as 30s, 12h or 7d
 persist KEY             remove the expiry of a key
 append KEY VALUE        append to a value (Raft keyspaces only)
 incr KEY [BY]           add to an integer value (Raft keyspaces only)
 cas KEY EXPECTED VALUE  write a key if it has the expected value (Raft keyspaces only)
 getdel KEY              delete a key and print its value (Raft keyspaces only)
-list [PREFIX]           list keys and values in order; see --limit, --keys-only and --count
+list [PREFIX]           list keys and values in order; see --limit and --keys-only
+count [PREFIX]          count keys
+export FILE             write all keys to a file
+import FILE             write the keys of an export
 batch FILE              apply the writes in a file
 use KEYSPACE            switch to another keyspace
 ring, status, key KEY, what-if --down NODE,..., keyspace list|create|...
@@ -52,19 +56,33 @@ _ADMIN_COMMANDS: Final = ("keyspace", "ring", "status", "key", "what-if")
 # Subcommands of `ring` that do not accept a keyspace.
 _CLUSTER_WIDE_RING_COMMANDS: Final = {"plan", "apply", "revert"}
 
-_READ_COMMANDS: Final = ("get ", "list", "use", "ring", "status", "key ", "what-if")
+_READ_COMMANDS: Final = (
+    "get ",
+    "ttl",
+    "list",
+    "count",
+    "export",
+    "use",
+    "ring",
+    "status",
+    "key ",
+    "what-if",
+)
 
 
 class Prompt:
     """An interpreter of command lines that share the same endpoints and current keyspace."""
 
-    def __init__(self, app: typer.Typer, endpoints: Sequence[str], keyspace: str) -> None:
+    def __init__(
+        self, app: typer.Typer, endpoints: Sequence[str], keyspace: str, timeout: str | None = None
+    ) -> None:
         """Use the commands of `app`. No connection is made until a command runs."""
         self._endpoints = ",".join(endpoints)
         self._keyspace = keyspace
+        self._timeout = timeout
         # Built once, because that takes as long as a command.
         self._app = typer.main.get_group(app)
-        self._kv_commands = set(self._app.commands) - {"shell"}
+        self._kv_commands = {*self._app.commands, *getattr(self._app, "aliases", ())} - {"shell"}
 
     @property
     def commands(self) -> list[str]:
@@ -86,6 +104,7 @@ class Prompt:
     def _dispatch(self, command: str, words: list[str]) -> int | None:
         if command in self._kv_commands:
             argv = [command, "--endpoints", self._endpoints, "--keyspace", self._keyspace]
+            argv += [] if self._timeout is None else ["--timeout", self._timeout]
             return terminal.exit_code(NAME, self._app, EXIT_CODES, [*argv, *words])
         if command in _ADMIN_COMMANDS:
             return self._run_admin(command, words)
@@ -104,7 +123,7 @@ class Prompt:
         if len(words) != 1:
             raise UsageError("usage: use KEYSPACE")
         (name,) = words
-        with options.open_client(self._endpoints, self._keyspace) as client:
+        with options.open_client(self._endpoints, self._keyspace, self._timeout) as client:
             options.find_keyspace(client, name)
         self._keyspace = name
         print("OK", flush=True)
@@ -123,7 +142,9 @@ class Prompt:
         return subprocess.run(argv, env=environment, check=False).returncode  # noqa: S603
 
 
-def run(app: typer.Typer, endpoints: Sequence[str], keyspace: str) -> int:
+def run(
+    app: typer.Typer, endpoints: Sequence[str], keyspace: str, timeout: str | None = None
+) -> int:
     """Run commands from stdin until the input ends, and return the exit code.
 
     The exit code is 0 on a terminal. Otherwise it is that of the first command that failed.
@@ -131,7 +152,7 @@ def run(app: typer.Typer, endpoints: Sequence[str], keyspace: str) -> int:
     interactive = sys.stdin.isatty()
     if hasattr(sys.stdin, "reconfigure"):
         sys.stdin.reconfigure(errors="surrogateescape")  # A key may contain any bytes.
-    prompt = Prompt(app, endpoints, keyspace)
+    prompt = Prompt(app, endpoints, keyspace, timeout)
     if interactive:
         terminal.print_stderr(f"{', '.join(endpoints)}; help lists the commands")
         lines = iter(_read_line, None)

@@ -3,6 +3,7 @@
 The commands import `security/ca.py` when they run, so that `--help` is fast.
 """
 
+import json
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -11,6 +12,7 @@ import typer
 
 from dynakv import limits
 from dynakv.cli.common import terminal
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.errors import UsageError
 
 if TYPE_CHECKING:
@@ -131,7 +133,9 @@ def create_client(
 
 
 @app.command("list")
-def list_certificates(certs_dir: Directory = _DIRECTORY) -> None:
+def list_certificates(
+    certs_dir: Directory = _DIRECTORY, output: OutputOption = Output.TABLE
+) -> None:
     """List the certificates in a directory, and check them against its ca.crt.
 
     Exit with code 1 if a certificate has expired, or if no CA in ca.crt has signed it.
@@ -150,8 +154,12 @@ def list_certificates(certs_dir: Directory = _DIRECTORY) -> None:
             if _is_signed(intermediate, issuers):
                 issuers = [*issuers, intermediate]
         rows.append((path.name, *_describe(certificate, issuers)))
-    for line in align_columns([("FILE", "EXPIRES", "STATUS", "NAMES"), *rows], set()):
-        print(line)
+    headings = ("FILE", "EXPIRES", "STATUS", "NAMES")
+    if output is Output.JSON:
+        fields = [heading.lower() for heading in headings]
+        print(json.dumps({"certificates": [dict(zip(fields, row, strict=True)) for row in rows]}))
+    else:
+        print("\n".join(align_columns([headings, *rows], set())))
     if any(status != "valid" for _, _, status, _ in rows):
         raise typer.Exit(terminal.EXIT_FAILED)
 

@@ -1,11 +1,13 @@
 """The `dynakv encryption` commands, which manage the master key file of encryption at rest."""
 
+import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from dynakv.cli.common import terminal
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.errors import StorageError
 
 if TYPE_CHECKING:
@@ -61,16 +63,25 @@ def status(
     paths: Annotated[
         list[Path], typer.Argument(metavar="PATH...", help="Data directories or snapshots.")
     ],
+    output: OutputOption = Output.TABLE,
 ) -> None:
     """Show which master key each data directory or snapshot needs. The node may be running."""
     for path in paths:
         try:
-            print(f"{path}: {_describe(path)}")
+            data_key, master_keys = _read_key_ids(path)
         except OSError as error:
             raise StorageError(f"{path} cannot be read: {error.strerror}") from None
+        if output is Output.JSON:
+            print(json.dumps({"path": str(path), "data_key": data_key, "master_keys": master_keys}))
+        elif data_key is None:
+            print(f"{path}: not encrypted")
+        else:
+            needed = " or ".join(master_keys) or "unknown"
+            print(f"{path}: encrypted, master key {needed}, data key {data_key}")
 
 
-def _describe(path: Path) -> str:
+def _read_key_ids(path: Path) -> tuple[str | None, list[str]]:
+    """Return the IDs of the data key, which is None without encryption, and of its master keys."""
     from dynakv.security.encryption import PUBLIC_KEY, parse_key_id
     from dynakv.storage import data_key
     from dynakv.storage.sqlite.directory import DATABASE
@@ -80,10 +91,9 @@ def _describe(path: Path) -> str:
     if key_id is None:
         raise StorageError(f"{database} is missing or damaged, or is not a DynaKV database")
     if key_id == PUBLIC_KEY.key_id:
-        return "not encrypted"
+        return None, []
     if path.is_dir():
         found = [data_key.read_key_id(path / name) for name in data_key.KEY_FILES]
     else:
         found = [parse_key_id(data_key.read_wrapped_key(path))]
-    master_keys = " or ".join(dict.fromkeys(filter(None, found))) or "unknown"
-    return f"encrypted, master key {master_keys}, data key {key_id}"
+    return key_id, list(dict.fromkeys(filter(None, found)))

@@ -23,6 +23,11 @@ class CountProgress(Struct, array_like=True):
         """True if all keys have been counted."""
         return self.next_group is None and not self.groups_to_list
 
+    @property
+    def groups_counted(self) -> int:
+        """The number of shard groups that have been counted, or 0 once all have been tried."""
+        return 0 if self.next_group is None else self.next_group - len(self.groups_to_list)
+
     def next_request(
         self, keyspace: str, start: bytes = b"", end: bytes | None = None, timeout_ms: int = 0
     ) -> CountRequest | ListRequest:

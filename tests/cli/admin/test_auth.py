@@ -76,7 +76,7 @@ async def test_the_life_of_a_user(
         await asyncio.to_thread(check_without_tls, capsys)
         for name, value in cluster.client_env.items():
             monkeypatch.setenv(name, value)
-        for step in (create_user, check_rights, check_tokens, remove_user):
+        for step in (create_user, check_rights, check_key_counts, check_tokens, remove_user):
             await asyncio.to_thread(step, capsys)
 
 
@@ -117,6 +117,17 @@ def check_rights(capsys: Capture) -> None:
             client.keyspaces.drop("locks")
 
 
+def check_key_counts(capsys: Capture) -> None:
+    status = "dynakv-admin status -o json --timeout 60s"
+    counts = json.loads(run(capsys, status))["key_counts"]
+    assert counts["default"] == {"keys": 1, "accuracy": "exact"}
+    run(capsys, "dynakv-admin role grant app monitor")
+    # The user may read only a prefix, so a count would be misleading.
+    as_ann = json.loads(run(capsys, f"{status} --user ann --password-file first"))
+    assert as_ann["key_counts"] == {}
+    run(capsys, "dynakv-admin role revoke app monitor")
+
+
 def check_tokens(capsys: Capture) -> None:
     run(capsys, "dynakv-admin login --user ann --password-file first --save token")
     assert stat.S_IMODE(Path("token").stat().st_mode) == 0o600
@@ -131,7 +142,7 @@ def check_tokens(capsys: Capture) -> None:
     ).as_default():
         Path("token").write_text(run(capsys, "dynakv-admin login"))
         assert run(capsys, "dynakv-cli get app:1") == "one\n"
-    run(capsys, "dynakv-admin rotate-token-key --revoke")
+    run(capsys, "dynakv-admin rotate-token-key --revoke --yes")
     run(capsys, "dynakv-cli get app:1 --token-file token", 77)
 
 
@@ -142,7 +153,7 @@ def remove_user(capsys: Capture) -> None:
     run(capsys, f"dynakv-admin ring {ann}")
     run(capsys, "dynakv-admin user revoke ann admin app")
     assert "no roles" in run(capsys, f"dynakv-admin whoami {ann}")
-    run(capsys, "dynakv-admin role drop app")
-    run(capsys, "dynakv-admin user drop ann")
+    run(capsys, "dynakv-admin role drop app --yes")
+    run(capsys, "dynakv-admin user drop ann --yes")
     run(capsys, f"dynakv-admin whoami {ann}", 77)
     assert "ann" not in run(capsys, "dynakv-admin user list")

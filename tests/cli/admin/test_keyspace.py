@@ -180,7 +180,7 @@ def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str])
         assert head == "layout epoch 4, reported by n1; all nodes have it"
         assert " ".join(columns.split()) == "NAME MODE REPLICAS SHARD GROUPS LEVEL TTL REDIS DB ID"
         assert " ".join(first.split()) == f"default leaderless 2 of 3 256 quorum - 0 {7:016x}"
-        assert second.split()[6:] == ["quorum", "60000", "ms", "-", "0000000000000009"]
+        assert second.split()[6:] == ["quorum", "1m", "-", "0000000000000009"]
         assert run("show", "sessions", "-e", node.address) == 0
         output = capsys.readouterr().out
         assert "replicas       3 (fixed)\nin effect      N=2, R=1, W=2" in output

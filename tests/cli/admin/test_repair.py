@@ -17,7 +17,7 @@ DONE, FAILED, RUNNING = pb.TASK_STATE_DONE, pb.TASK_STATE_FAILED, pb.TASK_STATE_
 @pytest.fixture(autouse=True)
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(repair, "POLL_INTERVAL_MS", 1)
-    monkeypatch.setattr(repair, "PROGRESS_INTERVAL_MS", 0)
+    monkeypatch.setattr(repair, "PROGRESS_INTERVAL_S", 0)
     monkeypatch.setattr(repair, "REQUEST_TIMEOUT_MS", 500)
 
 

@@ -14,7 +14,7 @@ from dynakv.testing.network import ProxyNetwork
 def view(*up: str, replicas: list[list[str]] | None = None) -> RingReport:
     """Return a view of the ring of n1, n2 and n3 in which the nodes `up` are up."""
     nodes = [
-        RingNode("up" if n in up else "down", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33)
+        RingNode("up" if n in up else "down", n, "alive", "", "", "", 1, 128, 2, 2.0, 0.33, 0.0)
         for n in ("n1", "n2", "n3")
     ]
     placed = replicas or [["n1", "n2", "n3"], ["n2", "n3", "n1"]]

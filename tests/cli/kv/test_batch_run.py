@@ -12,14 +12,6 @@ import pytest
 from dynakv.cli.common import terminal
 from dynakv.cli.common.terminal import EXIT_CODES
 from dynakv.cli.kv import batch
-from dynakv.cli.kv.batch import (
-    PROGRESS_FILE_S,
-    PROGRESS_S,
-    LineFailure,
-    LineStatus,
-    Progress,
-    Totals,
-)
 from dynakv.cli.kv.main import app
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.cli_store import FakeStore, serving
@@ -152,28 +144,3 @@ def test_an_interrupted_batch_reports_its_progress(
     assert lines[0].startswith(f"{batch.CHUNK_ENTRIES_MAX} done in ")
     assert lines[1].startswith("dynakv-cli: interrupted; ")
     assert len(store.values) == batch.CHUNK_ENTRIES_MAX
-
-
-class Screen(io.StringIO):
-    def isatty(self) -> bool:
-        return True
-
-
-def test_progress_rewrites_one_line_on_a_terminal_and_adds_lines_to_a_file() -> None:
-    now = [0.0]
-    for stream, pause, start in ((Screen(), PROGRESS_S, "\r"), (io.StringIO(), 10.0, "")):
-        totals = Totals()
-        now[0] = 0.0
-        progress = Progress(totals, lambda: now[0], stream)
-        totals.add(LineStatus.DONE, 1_000)
-        now[0] = pause / 2
-        progress.report([])
-        assert stream.getvalue() == ""
-        now[0] = pause
-        progress.report([LineFailure(7, LineStatus.UNKNOWN, "late")])
-        text = stream.getvalue()
-        assert "line 7: unknown outcome: late\n" in text
-        assert "1,000 done in " in text
-        assert text.startswith(start)
-        assert text.endswith("\n") is (start == "")
-    assert PROGRESS_FILE_S == 10.0

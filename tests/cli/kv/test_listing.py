@@ -65,7 +65,7 @@ def test_prefix_start_and_end_reach_the_node(
 def test_count_prints_a_number_and_fetches_no_keys(
     store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run("--count") == 0
+    assert terminal.exit_code("dynakv-cli", app, EXIT_CODES, ["count"]) == 0
     assert capsys.readouterr().out == "8\n"
     assert all(isinstance(request, pb.CountRequest) for request in store.requests)
 

@@ -80,7 +80,7 @@ def test_the_commands_take_the_options_of_the_command_line(
     store: FakeStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     store.values = {b"a": b"1", b"b": b"2", b"--level": b"", b"all": b""}
-    assert run(monkeypatch, "delete a --level all\nlist --keys-only\nlist --count\n") == 0
+    assert run(monkeypatch, "delete a --level all\nlist --keys-only\ncount\n") == 0
     assert capfd.readouterr().out == f"OK {STAMP}\n--level\nall\nb\n3\n"
 
 

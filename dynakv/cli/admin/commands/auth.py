@@ -8,7 +8,8 @@ from typing import Annotated
 
 import typer
 
-from dynakv.cli.admin.commands.options import Endpoints, Output, OutputOption
+from dynakv.cli.admin.commands.options import Endpoints, Yes, require_yes
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.errors import UsageError
 
 user_app = typer.Typer(help="Manage users and their roles.", no_args_is_help=True)
@@ -115,13 +116,14 @@ def revoke_roles(name: User, roles: Roles, *, endpoints: Endpoints = None) -> No
 
 
 @user_app.command("drop")
-def drop_user(name: User, *, endpoints: Endpoints = None) -> None:
+def drop_user(name: User, *, yes: Yes = False, endpoints: Endpoints = None) -> None:
     """Remove a user, and end its logins.
 
     The last user with admin on the cluster cannot be removed.
     """
     from dynakv.cli.admin import auth
 
+    require_yes(f"removes user {name} and its password, and ends its logins", yes=yes)
     auth.change(endpoints, "DropUser", f"user {name} dropped", name=name)
 
 
@@ -191,10 +193,11 @@ def revoke_permissions(
 
 
 @role_app.command("drop")
-def drop_role(name: Role, *, endpoints: Endpoints = None) -> None:
+def drop_role(name: Role, *, yes: Yes = False, endpoints: Endpoints = None) -> None:
     """Remove a role, and take it away from all users."""
     from dynakv.cli.admin import auth
 
+    require_yes(f"removes role {name} and its permissions from all users", yes=yes)
     auth.change(endpoints, "DropRole", f"role {name} dropped", name=name)
 
 
@@ -253,11 +256,14 @@ def rotate_token_key(
     revoke: Annotated[
         bool, typer.Option("--revoke", help="Also invalidate all tokens that were issued.")
     ] = False,
+    yes: Yes = False,
     endpoints: Endpoints = None,
 ) -> None:
     """Sign the cluster's tokens with a new key."""
     from dynakv.cli.admin import auth
 
+    if revoke:
+        require_yes("invalidates every token that the cluster has issued", yes=yes)
     result = f"token key rotated{', and all tokens revoked' if revoke else ''}"
     auth.change(endpoints, "RotateTokenKey", result, revoke=revoke)
 

@@ -5,8 +5,9 @@ from typing import Annotated
 
 import typer
 
-from dynakv.cli.admin.commands.options import Endpoints, IfEpoch, Output, OutputOption
+from dynakv.cli.admin.commands.options import Endpoints, IfEpoch
 from dynakv.cli.common import terminal
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.errors import UsageError
 
 app = typer.Typer(help="Create, list, alter and drop keyspaces.", no_args_is_help=True)
@@ -29,8 +30,12 @@ class ModeChoice(Enum):
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the keyspace.")]
 Timeout = Annotated[
-    str,
-    typer.Option("--timeout", metavar="TIME", help="Time limit for the nodes to apply the change."),
+    str | None,
+    typer.Option(
+        "--timeout",
+        metavar="TIME",
+        help="Time limit of the change. [default: $DYNAKV_TIMEOUT, else 10s]",
+    ),
 ]
 DefaultLevel = Annotated[
     LevelChoice | None,
@@ -86,7 +91,8 @@ def create(
     default_ttl: DefaultTtl = None,
     redis_db: RedisDb = None,
     if_epoch: IfEpoch = None,
-    timeout: Timeout = "10s",
+    timeout: Timeout = None,
+    output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
     """Create an empty keyspace.
@@ -111,7 +117,7 @@ def create(
         redis_db=redis_db,
         if_epoch=if_epoch,
     )
-    exit_code = keyspace.send_change(endpoints, "CreateKeyspace", request, timeout)
+    exit_code = keyspace.send_change(endpoints, "CreateKeyspace", request, timeout, output)
     if exit_code == 0 and mode is ModeChoice.RAFT:
         terminal.print_stderr(keyspace.describe_raft_groups(groups))
     raise typer.Exit(exit_code)
@@ -128,7 +134,8 @@ def alter(
         bool, typer.Option("--no-redis-db", help="Remove the keyspace's Redis database number.")
     ] = False,
     if_epoch: IfEpoch = None,
-    timeout: Timeout = "10s",
+    timeout: Timeout = None,
+    output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
     """Change a keyspace's defaults or its Redis database number.
@@ -146,7 +153,7 @@ def alter(
         no_redis_db=no_redis_db,
         if_epoch=if_epoch,
     )
-    raise typer.Exit(keyspace.send_change(endpoints, "AlterKeyspace", request, timeout))
+    raise typer.Exit(keyspace.send_change(endpoints, "AlterKeyspace", request, timeout, output))
 
 
 @app.command()
@@ -160,7 +167,8 @@ def drop(
         bool, typer.Option("--force", help="Treat the nodes that are down as permanently lost.")
     ] = False,
     if_epoch: IfEpoch = None,
-    timeout: Timeout = "10s",
+    timeout: Timeout = None,
+    output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
     """Delete a keyspace and all of its data.
@@ -183,7 +191,7 @@ def drop(
             )
         raise UsageError("nothing was deleted: add --yes to confirm")
     request = build_drop_request(name, if_epoch=if_epoch, force=force)
-    raise typer.Exit(keyspace.send_change(endpoints, "DropKeyspace", request, timeout))
+    raise typer.Exit(keyspace.send_change(endpoints, "DropKeyspace", request, timeout, output))
 
 
 @app.command("list")

@@ -12,11 +12,10 @@ import typer
 
 from dynakv.cli.admin.commands import auth, keyspace, raft, ring, snapshot
 from dynakv.cli.admin.commands.options import (
+    AdminGroup,
     Endpoints,
     Keyspace,
     KeyspaceFilter,
-    Output,
-    OutputOption,
     Watch,
     WatchCommand,
     parse_wait_timeout_ms,
@@ -24,7 +23,7 @@ from dynakv.cli.admin.commands.options import (
     run_and_exit,
 )
 from dynakv.cli.common import formats, terminal
-from dynakv.cli.common.credentials import CredentialsGroup
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.client import settings
 from dynakv.errors import UnreachableError, UsageError
 
@@ -37,7 +36,7 @@ app = terminal.create_app(
     "Inspect and manage a running DynaKV cluster. Start with 'dynakv-admin status'.\n\n"
     "Exit codes: 0 success or healthy; 1 failed; 2 degraded; 3 unavailable, or a change with an "
     "unknown outcome; 4 no node answered; 64 usage error; 77 not logged in, or not allowed.",
-    group=CredentialsGroup,
+    group=AdminGroup,
 )
 
 app.add_typer(ring.ring_app, name="ring")
@@ -55,6 +54,7 @@ class WaitFor(Enum):
 
 @app.command(cls=WatchCommand)
 def status(
+    ctx: typer.Context,
     *,
     output: OutputOption = Output.TABLE,
     watch: Watch = None,
@@ -64,8 +64,15 @@ def status(
     ] = None,
     timeout: Annotated[
         str | None,
-        typer.Option("--timeout", metavar="TIME", help="Time limit of --wait-for. [default: 30s]"),
+        typer.Option(
+            "--timeout",
+            metavar="TIME",
+            help="Time limit of --wait-for (default: 30s), or else of each request.",
+        ),
     ] = None,
+    no_count: Annotated[
+        bool, typer.Option("--no-count", help="Do not count keys, which is a short scan.")
+    ] = False,
     endpoints: Endpoints = None,
 ) -> None:
     """Show the health of the cluster and of each node.
@@ -84,10 +91,12 @@ def status(
 
     \b
     Columns:
-      LATENCY           Round-trip time of this command's status request.
+      READS/S           Client keys that the node recently read as coordinator.
+      WRITES/S          The same for writes.
+      P50/P99 MS        Median and 99th percentile of their latency.
       CLOCK OFFSET      How far the node's clock is ahead of the others.
       PENDING           Keys of client requests that are in progress.
-      STARTS            How often the node has been started.
+      KEYS              Live keys. "~" is an estimate, and "+" a lower bound.
       PAIRS REPAIRED    Pairs of nodes that have completed a repair.
       LAST FULL REPAIR  Every pair has completed a repair since then.
       SLOWEST REPAIR    Duration of the slowest pair's latest repair.
@@ -97,13 +106,12 @@ def status(
     from dynakv.cli.admin.status import polling
     from dynakv.reports.cluster import Health
 
-    if timeout is not None and wait_for is None:
-        raise UsageError("--timeout requires --wait-for")
     options = polling.StatusOptions(
         interval_ms=parse_watch_interval_ms(watch),
         wait_for=None if wait_for is None else Health(wait_for.value),
-        timeout_ms=parse_wait_timeout_ms(timeout, default="30s"),
+        timeout_ms=parse_wait_timeout_ms(ctx, timeout, "30s", waits=wait_for is not None),
         json_output=output is Output.JSON,
+        count_keys=not no_count,
     )
     run_and_exit(polling.show(settings.endpoints(endpoints), options))
 
@@ -199,6 +207,7 @@ def show_tasks(
 
 @app.command("repair")
 def run_repair(
+    ctx: typer.Context,
     *,
     keyspace: KeyspaceFilter = "",
     group: Annotated[
@@ -215,7 +224,11 @@ def run_repair(
     ] = False,
     timeout: Annotated[
         str | None,
-        typer.Option("--timeout", metavar="TIME", help="Time limit of --wait. [default: 10m]"),
+        typer.Option(
+            "--timeout",
+            metavar="TIME",
+            help="Time limit of --wait (default: 10m), or else of each request.",
+        ),
     ] = None,
     pause: Annotated[
         bool, typer.Option("--pause", help="Pause automatic repair instead of starting one.")
@@ -237,8 +250,7 @@ def run_repair(
     """
     from dynakv.cli.admin import repair
 
-    if timeout is not None and not wait:
-        raise UsageError("--timeout requires --wait")
+    wait_ms = parse_wait_timeout_ms(ctx, timeout, "10m", waits=wait)
     if group is not None and not keyspace:
         raise UsageError("--group requires --keyspace")
     nodes = tuple(name for name in node.split(",") if name)
@@ -251,8 +263,7 @@ def run_repair(
                 " or --wait"
             )
         run_and_exit(repair.pause(settings.endpoints(endpoints), nodes, paused=pause))
-    timeout_ms = parse_wait_timeout_ms(timeout, default="10m")
-    options = repair.RepairOptions(keyspace, group, nodes, timeout_ms if wait else 0)
+    options = repair.RepairOptions(keyspace, group, nodes, wait_ms)
     run_and_exit(repair.run(settings.endpoints(endpoints), options))
 
 

@@ -2,26 +2,20 @@
 
 import re
 from collections.abc import Coroutine, Sequence
-from enum import Enum
 from typing import Annotated, Any, Final, NoReturn
 
 import typer
-from typer.core import TyperCommand, TyperGroup
+from typer.core import TyperCommand, TyperGroup, TyperOption
 
-from dynakv.cli.common import formats
+from dynakv.cli.common import formats, terminal
+from dynakv.cli.common.program import ProgramGroup
+from dynakv.errors import UsageError
 
 WATCH_SECONDS_DEFAULT: Final = "2"
 WATCH_INTERVAL_MS_MAX: Final = 3_600_000
 WAIT_MS_MAX: Final = 24 * 3_600_000
 
 _BARE_NUMBER: Final = re.compile(r"[0-9]+(\.[0-9]+)?")
-
-
-class Output(Enum):
-    """The format of the data on stdout."""
-
-    TABLE = "table"
-    JSON = "json"
 
 
 Endpoints = Annotated[
@@ -46,7 +40,7 @@ IfEpoch = Annotated[
         help="Do nothing unless the cluster layout still has this epoch (version number).",
     ),
 ]
-OutputOption = Annotated[Output, typer.Option("--output", "-o", help="The output format.")]
+Yes = Annotated[bool, typer.Option("--yes", help="Confirm the change. It cannot be undone.")]
 Watch = Annotated[
     str | None,
     typer.Option(
@@ -62,8 +56,23 @@ def run_and_exit(command: Coroutine[Any, Any, int]) -> NoReturn:
     raise typer.Exit(asyncio.run(command))
 
 
-def parse_wait_timeout_ms(timeout: str | None, default: str) -> int:
-    """Parse the `--timeout` of `--wait` or `--wait-for`. Raise UsageError if it is invalid."""
+def require_yes(effect: str, *, yes: bool) -> None:
+    """Raise UsageError unless the user has confirmed a destructive command."""
+    if not yes:
+        terminal.print_stderr(f"this {effect}")
+        raise UsageError("nothing was changed: add --yes to confirm")
+
+
+def parse_wait_timeout_ms(
+    ctx: typer.Context, timeout: str | None, default: str, *, waits: bool
+) -> int:
+    """Return the time limit of `--wait` or `--wait-for`. Raise UsageError if it is invalid.
+
+    If the command does not wait, return 0, and apply `--timeout` to each request instead.
+    """
+    if not waits:
+        ctx.with_resource(formats.request_timeout(timeout))
+        return 0
     text = default if timeout is None else timeout
     return formats.parse_duration_ms(text, "--timeout", WAIT_MS_MAX)
 
@@ -106,3 +115,30 @@ class WatchGroup(TyperGroup):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         return super().parse_args(ctx, add_default_interval(args))
+
+
+class AdminGroup(ProgramGroup):
+    """The commands of `dynakv-admin`, all of which accept `--timeout`."""
+
+    def __init__(self, **arguments: Any) -> None:
+        """Add `--timeout` to each command that has no time limit of its own."""
+        super().__init__(**arguments)
+        commands: list[Any] = list(self.commands.values())
+        while commands:
+            command = commands.pop()
+            commands += getattr(command, "commands", {}).values()
+            names = {parameter.name for parameter in command.params}
+            if "endpoints" in names and "timeout" not in names:
+                option = TyperOption(
+                    param_decls=["--timeout"],
+                    metavar="TIME",
+                    help="Time limit of each request. [default: $DYNAKV_TIMEOUT, else 1.2s to 5s]",
+                    expose_value=False,
+                    callback=_apply_request_timeout,
+                )
+                command.params.append(option)
+
+
+def _apply_request_timeout(ctx: Any, _: Any, timeout: str | None) -> None:
+    if timeout is not None:
+        ctx.with_resource(formats.request_timeout(timeout))

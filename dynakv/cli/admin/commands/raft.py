@@ -9,11 +9,10 @@ from dynakv.cli.admin.commands.options import (
     Endpoints,
     Keyspace,
     KeyspaceFilter,
-    Output,
-    OutputOption,
     run_and_exit,
 )
 from dynakv.cli.common import formats
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.client import settings
 
 app = typer.Typer(help="Inspect Raft groups and move their leaders.", no_args_is_help=True)

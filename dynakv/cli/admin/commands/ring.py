@@ -14,14 +14,13 @@ from dynakv.cli.admin.commands.options import (
     Endpoints,
     IfEpoch,
     Keyspace,
-    Output,
-    OutputOption,
     Watch,
     WatchGroup,
     parse_wait_timeout_ms,
     parse_watch_interval_ms,
     run_and_exit,
 )
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.client import settings
 from dynakv.errors import UsageError
 
@@ -77,10 +76,9 @@ def ring(
 ) -> None:
     """Show how data is distributed, and apply ring changes.
 
-    Without a subcommand, show each node's share of a keyspace, as the first endpoint that answers
-    reports it. GROUPS is the number of shard groups that a node replicates, and IDEAL is the number
-    that it would have with a perfect balance. N is the replication factor, and R and W are the read
-    and write quorums.
+    Without a subcommand, show each node's effective ownership of a keyspace, as the first endpoint
+    that answers reports it. OWNS is the part of the keys of which a node stores a replica, so the
+    column adds up to the replication factor N times 100 %. R and W are the read and write quorums.
 
     To change the ring, first stage changes with join, leave, replace, remove, set-weight or
     set-zone. Then review them with 'ring plan', and start them together with 'ring apply'.
@@ -88,7 +86,7 @@ def ring(
     from dynakv.cli.admin.ring import show
 
     if ctx.invoked_subcommand is not None:
-        _forward_endpoints(ctx, ctx.invoked_subcommand, endpoints)
+        _reject_own_options(ctx, ctx.invoked_subcommand)
         return
     if watch is not None and output is RingOutput.SVG:
         raise UsageError("--watch cannot be combined with --output svg")
@@ -97,21 +95,15 @@ def ring(
     run_and_exit(show.show(settings.endpoints(endpoints), options, interval_ms, clear=clear))
 
 
-def _forward_endpoints(ctx: typer.Context, command: str, endpoints: str | None) -> None:
-    """Make the `--endpoints` of `ring` the default of its subcommand.
-
-    Raises:
-        UsageError: Another option comes before the subcommand, where it would have no effect.
-    """
+def _reject_own_options(ctx: typer.Context, command: str) -> None:
+    """Raise UsageError if an option of `ring` precedes a subcommand, where it has no effect."""
     for name in ctx.params:
         source = ctx.get_parameter_source(name)
-        if name != "endpoints" and source is not None and source.name == "COMMANDLINE":
+        if source is not None and source.name == "COMMANDLINE":
             raise UsageError(
                 f"--{name} cannot come before '{command}': put the options of 'ring {command}'"
                 " after it"
             )
-    if endpoints is not None:
-        ctx.default_map = {command: {"endpoints": endpoints}}
 
 
 @ring_app.command()
@@ -130,6 +122,7 @@ def plan(*, output: OutputOption = Output.TABLE, endpoints: Endpoints = None) ->
 
 @ring_app.command()
 def apply(
+    ctx: typer.Context,
     *,
     if_epoch: IfEpoch = None,
     force: Annotated[
@@ -142,7 +135,11 @@ def apply(
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the change is done.")] = False,
     timeout: Annotated[
         str | None,
-        typer.Option("--timeout", metavar="TIME", help="Time limit of --wait. [default: 1h]"),
+        typer.Option(
+            "--timeout",
+            metavar="TIME",
+            help="Time limit of --wait (default: 1h), or else of each request.",
+        ),
     ] = None,
     output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
@@ -158,9 +155,7 @@ def apply(
     """
     from dynakv.cli.admin.ring import staging
 
-    if timeout is not None and not wait:
-        raise UsageError("--timeout requires --wait")
-    wait_ms = parse_wait_timeout_ms(timeout, default="1h") if wait else 0
+    wait_ms = parse_wait_timeout_ms(ctx, timeout, "1h", waits=wait)
     options = staging.ApplyOptions(if_epoch, force, yes, wait_ms)
     json_output = output is Output.JSON
     raise typer.Exit(staging.apply(settings.endpoints(endpoints), options, json_output=json_output))

@@ -4,8 +4,9 @@ from typing import Annotated, Any
 
 import typer
 
-from dynakv.cli.admin.commands.options import Endpoints, Output, OutputOption, run_and_exit
+from dynakv.cli.admin.commands.options import Endpoints, run_and_exit
 from dynakv.cli.common import terminal
+from dynakv.cli.common.formats import Output, OutputOption
 from dynakv.client import settings
 from dynakv.errors import UsageError
 
@@ -29,6 +30,7 @@ def create(
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait until the snapshot is complete.")
     ] = False,
+    output: OutputOption = Output.TABLE,
     endpoints: Endpoints = None,
 ) -> None:
     """Take a snapshot of a running node's database.
@@ -40,7 +42,8 @@ def create(
     """
     from dynakv.cli.admin import snapshot
 
-    run_and_exit(snapshot.create(settings.endpoints(endpoints), node, name, wait=wait))
+    addresses, json_output = settings.endpoints(endpoints), output is Output.JSON
+    run_and_exit(snapshot.create(addresses, node, name, wait=wait, json_output=json_output))
 
 
 @app.command("list")

@@ -13,13 +13,19 @@ from dynakv.reports.ring import (
 )
 from dynakv.reports.stats import STATS_HEADINGS, format_stats_cells
 
-BAR_CHARACTERS: Final = 20  # The length of the bar for the largest share.
+BAR_CHARACTERS: Final = 20  # The length of the bar for an ownership of 100 %.
 
 _HEADINGS: Final = [
     *("STATE", "NODE", "GOSSIP", "ZONE", "PEER ADDRESS"),
     *STATS_HEADINGS,
-    *("VNODES", "GROUPS", "IDEAL", "SHARE", "OWNERSHIP"),
+    *("VNODES", "GROUPS", "IDEAL", "OWNS", ""),
 ]
+_LEGEND: Final = (
+    "N: replicas of each key. R, W: read and write quorums. EPOCH: the node's layout version.",
+    "AGE: the age of the gossiped EPOCH, REQ/S (requests per second), DATA and FREE (disk space).",
+    "VNODES: tokens on the ring. GROUPS: shard groups stored. IDEAL: the same if perfectly even.",
+    "OWNS: effective ownership, the part of the keys that the node stores. The sum is N x 100 %.",
+)
 _STATE_COLORS: Final = {"UP": GREEN, "DOWN": RED}
 
 
@@ -50,6 +56,8 @@ def format_table(report: RingReport, *, color: bool) -> str:
         *_node_lines(report.nodes, color=color),
         "",
         f"balance: {spread}; the fullest node has {balance.worst_ratio:.2f} x its ideal",
+        "",
+        *_LEGEND,
     ]
     if report.groups is not None:
         rows = [[str(g.group), g.start, " ".join(g.replicas)] for g in report.groups]
@@ -61,15 +69,14 @@ def format_table(report: RingReport, *, color: bool) -> str:
 
 
 def _node_lines(nodes: Sequence[RingNode], *, color: bool) -> Iterator[str]:
-    share_max = max((n.share for n in nodes), default=0.0) or 1.0
     rows = [_HEADINGS]
     for n in nodes:
-        bar = "#" * round(BAR_CHARACTERS * n.share / share_max)
-        share = f"{100 * n.share:.1f} %"
+        bar = "#" * round(BAR_CHARACTERS * n.ownership)
+        owns = f"{100 * n.ownership:.1f} %"
         counts = [str(n.vnodes), str(n.groups), f"{n.ideal_groups:.1f}"]
         identity = [n.state.upper(), n.node, n.gossip, n.zone or "-", n.address]
-        rows.append([*identity, *format_stats_cells(n.stats), *counts, share, bar])
-    numbers = range(_HEADINGS.index("EPOCH"), _HEADINGS.index("OWNERSHIP"))
+        rows.append([*identity, *format_stats_cells(n.stats), *counts, owns, bar])
+    numbers = range(_HEADINGS.index("EPOCH"), _HEADINGS.index("OWNS") + 1)
     for line in align_columns(rows, right=set(numbers)):
         yield colorize_state(line) if color else line
 

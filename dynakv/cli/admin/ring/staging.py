@@ -17,6 +17,7 @@ from msgspec import Struct
 from dynakv.cli.admin.ring import plan as ring_plan
 from dynakv.cli.common import fanout, terminal
 from dynakv.cli.common.connection import AdminConnection
+from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.codec.layout import (
     decode_member,
     decode_member_changes,
@@ -381,27 +382,31 @@ async def _wait_for_change(endpoints: Sequence[str], epoch: int, wait_ms: int) -
     The exit code is 1 if the change was reverted or takes longer than `wait_ms`. All cluster
     members are polled too, because the given endpoints may be the nodes that are leaving.
     """
-    deadline, last_message, reverted = time.monotonic() + wait_ms / 1000, "", False
+    with ProgressDisplay(line_interval_s=0) as display:  # The summary has its own estimate.
+        return await _poll_change(endpoints, epoch, wait_ms, display)
+
+
+async def _poll_change(
+    endpoints: Sequence[str], epoch: int, wait_ms: int, display: ProgressDisplay
+) -> int:
+    deadline, reverted = time.monotonic() + wait_ms / 1000, False
     addresses, cluster_id = dict.fromkeys(endpoints), 0
     while time.monotonic() < deadline:
-        message = ""
         try:
             state = await fanout.newest_ring_state(list(addresses), cluster_id=cluster_id)
             cluster_id = state.cluster_id
             addresses |= dict.fromkeys(m.client_address for m in state.members if m.client_address)
             progress = change_progress(state)
             if progress is not None:
-                message, reverted = progress.summary, progress.reverting
+                reverted = progress.reverting
+                display.update(progress.summary, progress.groups_moved, progress.groups)
             elif state.epoch >= epoch:
                 names = ", ".join(m.node_id for m in state.members)
                 outcome = "the change was reverted" if reverted else "done"
                 terminal.print_stderr(f"{outcome}: layout epoch {state.epoch}, members {names}")
                 return int(reverted)
         except DynaKVError as error:
-            message = str(error)
-        if message and message != last_message:
-            last_message = message
-            terminal.print_stderr(last_message)
+            display.update(str(error))
         await asyncio.sleep(POLL_INTERVAL_S)
     terminal.print_stderr(
         f"dynakv-admin: the ring change did not finish within {format_duration(wait_ms)};"

@@ -140,7 +140,7 @@ def _bars(nodes: Sequence[RingNode], color: dict[str, str]) -> Iterator[str]:
         is_down = node.state == "down"
         name = f"{node.node}{zone}{' down' if is_down else ''}"
         mark = ' class="down"' if is_down else ""
-        caption = f"{100 * node.share:.1f} %, {node.groups} groups"
+        caption = f"{100 * node.ownership:.1f} %, {node.groups} groups"
         short = (
             name if len(name) <= LABEL_CHARACTERS_MAX else f"{name[: LABEL_CHARACTERS_MAX - 1]}…"
         )

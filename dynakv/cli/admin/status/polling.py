@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from dynakv.cli.admin.status.key_counts import KeyCount, count_keys
 from dynakv.cli.admin.status.render import format_json, format_table
 from dynakv.cli.common import terminal
 from dynakv.cli.common.fanout import BUSY_TIMEOUT_MS, query_cluster
@@ -16,6 +17,7 @@ from dynakv.reports.cluster import ClusterStatus, Health, build_status
 from dynakv.reports.text import format_duration
 
 POLL_INTERVAL_MS: Final = 250  # Used by --wait-for.
+COUNT_INTERVAL_MS: Final = 30_000  # With --watch, keys are counted only this often.
 
 _RANK: Final = {health: rank for rank, health in enumerate(Health)}  # Lower is better.
 
@@ -29,6 +31,7 @@ class StatusOptions(Struct, frozen=True):
     wait_for: Health | None = None
     timeout_ms: int = 0  # The time limit of `--wait-for`.
     json_output: bool = False
+    count_keys: bool = True
 
 
 async def show(endpoints: list[str], options: StatusOptions) -> int:
@@ -52,13 +55,18 @@ async def poll(
     deadline = time.monotonic() + options.timeout_ms / 1000
     last_summary = ""
     polls = 0
+    counts: dict[str, KeyCount] = {}
+    next_count_s = time.monotonic()
     while True:
         status = await fetch_status()
         reached = options.wait_for is not None and _RANK[status.health] <= _RANK[options.wait_for]
         timed_out = options.wait_for is not None and time.monotonic() >= deadline
         last = reached or timed_out or (options.wait_for is None and not options.interval_ms)
         if options.interval_ms or last:
-            _print_status(status, options, color=color, clear=clear, first=not polls)
+            if options.count_keys and time.monotonic() >= next_count_s:
+                counts = await count_keys(status)
+                next_count_s = time.monotonic() + (COUNT_INTERVAL_MS / 1000 if counts else 0)
+            _print_status(status, counts, options, color=color, clear=clear, first=not polls)
         elif status.summary != last_summary:
             last_summary = status.summary
             terminal.print_stderr(last_summary)
@@ -78,12 +86,18 @@ async def poll(
 
 
 def _print_status(
-    status: ClusterStatus, options: StatusOptions, *, color: bool, clear: bool, first: bool
+    status: ClusterStatus,
+    counts: dict[str, KeyCount],
+    options: StatusOptions,
+    *,
+    color: bool,
+    clear: bool,
+    first: bool,
 ) -> None:
     if options.json_output:
-        print(format_json(status, indent=None if options.interval_ms else 2), flush=True)
+        print(format_json(status, counts, indent=None if options.interval_ms else 2), flush=True)
         return
-    table = format_table(status, color=color)
+    table = format_table(status, counts, color=color)
     if options.interval_ms and clear:
         table = CLEAR + table
     elif options.interval_ms and not first:

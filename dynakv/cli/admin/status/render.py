@@ -1,14 +1,15 @@
 """The output of `dynakv-admin status`, as tables or as JSON."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
 
 from dynakv.cli.admin.ring.report import colorize_state
-from dynakv.cli.admin.status.repairs import format_repair_table
+from dynakv.cli.admin.status.key_counts import KeyCount
+from dynakv.cli.admin.status.keyspaces import format_keyspace_table
 from dynakv.cli.common.tables import GREEN, RED, YELLOW, align_columns, colorize
 from dynakv.reports.cluster import ClusterStatus, Health
 from dynakv.reports.nodes import NodeReport
@@ -21,17 +22,28 @@ _COLORS: Final = {
     Health.UNKNOWN: RED,
 }
 _HEADINGS: Final = [
-    *("STATE", "NODE", "ADDRESS", "LATENCY", "DB SIZE", "CLOCK OFFSET", "PENDING"),
-    *("CACHE HITS", "UPTIME", "STARTS", "VERSION"),
+    *("STATE", "NODE", "ADDRESS", "DB SIZE", "READS/S", "P50/P99 MS", "WRITES/S", "P50/P99 MS"),
+    *("PENDING", "CACHE HITS", "CLOCK OFFSET", "UPTIME", "VERSION"),
 ]
+_LEGEND: Final = (
+    "READS/S, WRITES/S: client keys that the node coordinated in the last few seconds.",
+    "P50/P99 MS: their median and 99th percentile latency. PENDING: keys in progress.",
+    "CLOCK OFFSET: lead over the other nodes. KEYS: ~ is an estimate, + a lower bound, ? unknown.",
+    "PAIRS REPAIRED: node pairs that finished anti-entropy. TOMBSTONES DUE: ready to be purged.",
+)
 
 
-def format_json(status: ClusterStatus, *, indent: int | None = 2) -> str:
+def format_json(
+    status: ClusterStatus, counts: Mapping[str, KeyCount] | None = None, *, indent: int | None = 2
+) -> str:
     """Format the status as JSON. If `indent` is None, the result is a single line."""
-    return json.dumps(msgspec.to_builtins(status), indent=indent)
+    content = msgspec.to_builtins(status) | {"key_counts": msgspec.to_builtins(counts or {})}
+    return json.dumps(content, indent=indent)
 
 
-def format_table(status: ClusterStatus, *, color: bool) -> str:
+def format_table(
+    status: ClusterStatus, counts: Mapping[str, KeyCount] | None = None, *, color: bool
+) -> str:
     """Format the status as text. If `color` is set, the health and the node states are colored.
 
     Below the tables, problems are listed with "!" and notes with "-".
@@ -43,10 +55,9 @@ def format_table(status: ClusterStatus, *, color: bool) -> str:
     lines += _expiry_lines(status.nodes)
     if status.nodes:
         lines += ["", *_node_lines(status.nodes, color=color)]
-    repair_table = format_repair_table(status.repairs)
-    if repair_table:
-        lines += ["", *repair_table]
+        lines += ["", *format_keyspace_table(status, counts or {}), "", *_LEGEND]
     remarks = [f"! {problem}" for problem in status.problems]
+    remarks += [f"- {note}" for note in status.notes if note not in status.summary]
     remarks += [f"- {node.node} {note}" for node in status.nodes for note in node.notes]
     if remarks:
         lines += ["", *remarks]
@@ -68,7 +79,7 @@ def _expiry_lines(nodes: list[NodeReport]) -> Iterator[str]:
 
 def _node_lines(nodes: list[NodeReport], *, color: bool) -> Iterator[str]:
     rows = [_HEADINGS, *map(_table_row, nodes)]
-    for line in align_columns(rows, right={3, 4, 5, 6, 7, 8, 9}):
+    for line in align_columns(rows, right=set(range(3, 12))):
         yield colorize_state(line) if color else line
 
 
@@ -79,15 +90,27 @@ def _table_row(node: NodeReport) -> list[str]:
         "UP",
         node.node,
         node.address or "?",
-        "?" if node.latency_ms is None else f"{node.latency_ms:.1f} ms",
         "?" if node.database_bytes is None else format_size(node.database_bytes),
-        _format_clock(node),
+        *_load_cells(node, "read"),
+        *_load_cells(node, "write"),
         "?" if node.pending_client_keys is None else f"{node.pending_client_keys:,}",
         "-" if node.cache_hit_share is None else f"{100 * node.cache_hit_share:.1f} %",
+        _format_clock(node),
         "?" if node.uptime_ms is None else format_duration(node.uptime_ms),
-        "?" if node.starts is None else f"{node.starts:,}",
         node.version or "?",
     ]
+
+
+def _load_cells(node: NodeReport, kind: str) -> tuple[str, str]:
+    """Return the rate and the latencies of the requests of a kind, "read" or "write"."""
+    if node.load is None:
+        return "?", "?"
+    rate = node.load[f"{kind}s_per_s"]
+    p50_ms, p99_ms = (node.load[f"{kind}_{rank}_us"] / 1000 for rank in ("p50", "p99"))
+    return (
+        f"{rate:.1f}" if 0 < rate < 10 else f"{rate:,.0f}",
+        f"{p50_ms:.1f}/{p99_ms:.1f}" if p99_ms else "-",
+    )
 
 
 def _format_clock(node: NodeReport) -> str:

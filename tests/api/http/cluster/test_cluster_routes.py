@@ -82,7 +82,7 @@ def test_status_has_the_verdict_and_the_fields_of_the_admin_command(
 ) -> None:
     status = api.call("GET", "status")
     printed = json.loads(asyncio.run(run_admin("status", "-o", "json", cluster=cluster))[1])
-    assert status.keys() == printed.keys()
+    assert status.keys() == printed.keys() - {"key_counts"}
     assert status["cluster_id"] == printed["cluster_id"]
     assert [(node["node"], node["address"]) for node in status["nodes"]] == [
         (node.node_id, node.client) for node in cluster.nodes

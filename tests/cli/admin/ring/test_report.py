@@ -64,6 +64,7 @@ def test_shares_add_up_to_one_and_group_counts_to_all_replicas() -> None:
     report = build_report(state_of(FIVE), "default")
     assert sum(n.groups for n in report.nodes) == 256 * 3
     assert sum(n.share for n in report.nodes) == pytest.approx(1, abs=1e-5)
+    assert sum(n.ownership for n in report.nodes) == pytest.approx(3, abs=1e-5)
     assert [n.ideal_groups for n in report.nodes] == [153.6] * 5
 
 
@@ -129,7 +130,7 @@ def test_the_table_of_three_nodes() -> None:
     assert lines[1] == f"layout epoch 1, digest {report.digest}, reported by n1"
     assert lines[3] == (
         "STATE  NODE  GOSSIP  ZONE  PEER ADDRESS     EPOCH  REQ/S     DATA     FREE  AGE"
-        "  VNODES  GROUPS  IDEAL   SHARE  OWNERSHIP"
+        "  VNODES  GROUPS  IDEAL    OWNS"
     )
     assert lines[4].startswith(
         "UP     n1    alive   -     127.0.0.1:50151      ?      ?        ?        ?    ?     128  "
@@ -141,9 +142,9 @@ def test_the_table_of_three_nodes() -> None:
     assert all(line == line.rstrip() for line in lines)
 
 
-def test_the_bar_of_the_largest_share_is_full() -> None:
+def test_each_of_three_nodes_owns_all_keys() -> None:
     table = format_table(build_report(state_of(FIVE[:3]), "default"), color=False)
-    assert table.count("  " + "#" * 20) == 3
+    assert table.count("  100.0 %  " + "#" * 20) == 3
 
 
 def test_color_marks_only_the_state() -> None:

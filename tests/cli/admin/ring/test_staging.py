@@ -207,7 +207,7 @@ def test_endpoints_before_a_subcommand_are_its_default(monkeypatch: pytest.Monke
         assert (len(usual.changes), len(other.changes)) == (1, 1)
 
 
-@pytest.mark.parametrize("args", [("-o", "json"), ("-k", "default"), ("--watch",), ("--groups",)])
+@pytest.mark.parametrize("args", [("--watch",), ("--groups",)])
 def test_other_options_before_a_subcommand_are_rejected(
     args: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:

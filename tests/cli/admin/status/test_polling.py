@@ -143,7 +143,7 @@ def test_the_exit_code_is_4_if_no_node_responds(capsys: pytest.CaptureFixture[st
 @pytest.mark.parametrize(
     ("args", "text"),
     [
-        (["--timeout", "3s"], "--timeout requires --wait-for"),
+        (["--timeout", "3"], "--timeout = '3': must be a number and"),
         (["--wait-for", "healthy", "--timeout", "x"], "--timeout = 'x': must be a number and"),
         (["--wait-for", "perfect"], "'perfect' is not one of 'healthy', 'degraded'"),
         (["--watch", "0"], "--watch = '0s': must be between 1ms and 1h"),

@@ -13,15 +13,13 @@ const VERDICTS = {
 /** Show the verdict of `/v1/cluster/status`. */
 export function showHealth(status) {
   // The summary is "HEALTH - node count; effect on keys; further clauses". It contains only the
-  // first problems, so those are taken from the complete list instead.
-  let summary = status.summary.replace(/^[A-Z]+ - /, "").replace(/; and \d+ more$/, "");
-  for (const problem of status.problems) summary = summary.replace(`; ${problem}`, "");
-  const [nodeCount, effect, ...remarks] = summary.split("; ");
+  // problems and notes that fit in one line, so those are taken from the complete lists instead.
+  const [nodeCount, effect] = status.summary.replace(/^[A-Z]+ - /, "").split("; ");
   const nodeIds = status.nodes.map(({ node }) => node);
   show(
     ...VERDICTS[status.health],
     format.sentence(effect ? `${nodeCount}; ${effect}` : nodeCount),
-    [...status.problems, ...remarks].map((clause) => format.sentence(clause, nodeIds)),
+    [...status.problems, ...status.notes].map((clause) => format.sentence(clause, nodeIds)),
   );
 }
 
