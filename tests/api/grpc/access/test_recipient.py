@@ -15,9 +15,9 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 MAINTENANCE = maintenance_pb2.DESCRIPTOR.services_by_name["Maintenance"]
 
 
-@pytest.mark.parametrize("port", ["nghttp2", "grpcio", "peers"])
+@pytest.mark.parametrize("port", ["clients", "peers"])
 def test_only_the_named_node_of_the_named_cluster_serves_a_call(
-    node: Any, run: Run, port: Any, monkeypatch: pytest.MonkeyPatch
+    node: Any, run: Run, port: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = node.header().cluster_id
     monkeypatch.setattr(node, "former_clusters", lambda: [own ^ 2], raising=False)
@@ -26,7 +26,7 @@ def test_only_the_named_node_of_the_named_cluster_serves_a_call(
         if port == "peers":
             server = await serve_peers(node, "127.0.0.1:0", admin=node)
         else:
-            server = await serve_clients(node, node, "127.0.0.1:0", engine=port)
+            server = await serve_clients(node, node, "127.0.0.1:0")
         ring_path = f"/dynakv.v1.{'NodeInternal' if port == 'peers' else 'KVStore'}/GetRingState"
         paths = [
             f"/{MAINTENANCE.full_name}/{method.name}"
