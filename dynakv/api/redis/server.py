@@ -98,7 +98,6 @@ class RedisServer:
         self.connections_accepted = 0
         self._rejected_at_reset = 0
         self.commands_received = 0
-        self.error_replies = 0  # requests rejected as invalid
         self._last_client_id = 0
         # An entry disappears when no connection and no running command uses it any more.
         self._batches: WeakValueDictionary[
@@ -169,13 +168,12 @@ class RedisServer:
 
     def count_rejection(self, kind: ErrorKind = ErrorKind.INVALID) -> None:
         """Count a command that is answered with an error without reaching the node."""
-        self.error_replies += 1
         self.node.count_rejection(REDIS_CALLER, kind)
 
     def reset_stats(self) -> None:
         """Reset the counters that INFO reports (CONFIG RESETSTAT)."""
         self.connections_accepted, self._rejected_at_reset = 0, self.pool.rejected_connections
-        self.commands_received = self.error_replies = 0
+        self.commands_received = self.scheduler.error_replies = 0
         self.scheduler.reads = self.scheduler.misses = 0
 
     async def drain(self, grace_s: float) -> None:

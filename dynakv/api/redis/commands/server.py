@@ -107,7 +107,7 @@ def _stats_section(conn: ClientState) -> Fields:
     return {
         "total_connections_received": server.connections_accepted,
         "total_commands_processed": server.commands_received,
-        "total_error_replies": server.error_replies,
+        "total_error_replies": server.scheduler.error_replies,
         "rejected_connections": server.connections_rejected,
         "evicted_keys": 0,
         "keyspace_hits": server.scheduler.reads - server.scheduler.misses,
@@ -134,7 +134,7 @@ def _dynakv_section(conn: ClientState) -> Fields:
     started_ms = [count.started_ms for count in conn.server.key_counts.latest.values()]
     return {
         "node_id": header.node_id,
-        "cluster_id": f"{header.cluster_id:016x}",
+        "dynakv_cluster_id": f"{header.cluster_id:016x}",
         "layout_epoch": header.epoch,
         "commit_sequence": header.commit_sequence,
         "members": len(layout.members),

@@ -144,6 +144,7 @@ class Batch:
         assert isinstance(response, ErrorResponse)
         reply = replies.failure(response.failure)
         slots, schedule_flush = self.slots, self.scheduler.schedule_flush
+        self.scheduler.error_replies += len(response.entries)
         for i in response.entries:
             slot = slots[i]
             slot.reply = reply
@@ -488,7 +489,7 @@ class KeyspaceBatches:
 class BatchScheduler:
     """Sends batched commands to the node and replies to clients, once per event loop iteration.
 
-    It also counts the hits and misses of GET for INFO.
+    It also counts the hits, misses and error replies for INFO.
     """
 
     __slots__ = (
@@ -499,6 +500,7 @@ class BatchScheduler:
         "_open",
         "_submit_scheduled",
         "call_later",
+        "error_replies",
         "misses",
         "reads",
     )
@@ -512,8 +514,9 @@ class BatchScheduler:
         self._dirty: deque[ReplyReceiver] = deque()
         self._submit_scheduled = False
         self._flush_scheduled = False
-        self.reads = 0  # keys read by GET
-        self.misses = 0  # keys read by GET that had no value
+        self.reads = 0  # keys that commands have read
+        self.misses = 0  # keys that were read and had no value
+        self.error_replies = 0
 
     def add_batch(self, batch: Batch) -> None:
         """Register a new batch of commands, to be sent at the end of this event loop iteration."""

@@ -339,7 +339,6 @@ class ServerState(Protocol):
     started_ms: int
     connections_accepted: int
     commands_received: int
-    error_replies: int
 
     @property
     def databases(self) -> dict[int, str]:

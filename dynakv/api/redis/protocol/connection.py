@@ -251,6 +251,8 @@ class Connection(asyncio.Protocol):
         """
         if len(reply) > _UNCHARGED_BYTES_MAX and not self._charge_reply(slot, len(reply)):
             reply = _REPLY_DISCARDED if slot.writes else _NO_MEMORY_REPLY
+        if reply.startswith(b"-"):
+            self.scheduler.error_replies += 1
         slot.reply = reply
         if not self.dirty:
             self.scheduler.schedule_flush(self)
@@ -270,6 +272,7 @@ class Connection(asyncio.Protocol):
             slot.reply = replies.bulk(value)
         elif is_first:
             slot.reply = _NO_MEMORY_REPLY
+            self.scheduler.error_replies += 1
         else:
             self._postponed.add(slot, batches, key, len(value))
 

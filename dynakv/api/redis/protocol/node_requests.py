@@ -327,6 +327,10 @@ class _ChunkedRequest(Generic[T]):
         results: Sequence[object]
         match response:
             case GetResponse():
+                self._conn.scheduler.reads += len(response.records)
+                self._conn.scheduler.misses += sum(
+                    record is None or record.value is None for record in response.records
+                )
                 results = self._hold(response.records)
             case PutResponse():
                 results = response.previous or ()

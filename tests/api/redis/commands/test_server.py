@@ -29,6 +29,18 @@ def test_info_reports_real_statistics(harness: Harness, client: Client) -> None:
     assert stats["databases"] == "0=default,1=cache"
 
 
+def test_info_counts_every_read_and_every_error(harness: Harness, client: Client) -> None:
+    client.call("SET a 1")
+    client.call("MGET a b c")
+    client.error("GET")
+    harness.node.failing = lambda _, __: Failure(ErrorKind.UNAVAILABLE, "no quorum")
+    client.error("GET a")
+    client.error("MGET a b")
+    stats = info(client, "stats")
+    assert (stats["keyspace_hits"], stats["keyspace_misses"]) == ("1", "2")
+    assert stats["total_error_replies"] == "3"
+
+
 def test_info_reports_the_keys_and_the_memory(harness: Harness, client: Client) -> None:
     assert "db0" not in info(client)
     client.call("MSET a 1 b 2 c 3")
