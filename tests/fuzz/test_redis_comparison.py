@@ -43,6 +43,7 @@ NOT_GENERATED: Final = {
     *("ACL", "AUTH", "CLIENT", "COMMAND", "CONFIG", "DYNAKV.CONSISTENCY", "HELLO", "INFO"),
     *("MEMORY", "OBJECT", "QUIT", "RANDOMKEY", "SELECT", "TIME", "FLUSHALL", "FLUSHDB"),
 }
+KEYS: Final = ["{t}a", "{t}b", "{t}c"]
 INTEGERS: Final = ["0", "1", "-1", "7", str(2**63 - 1), str(-(2**63)), str(2**63), "01", "1.5", "x"]
 # Generated expiries are at least this far apart, so that the speed of the test has no effect.
 EXPIRY_STEP_S: Final = 10_000
@@ -81,7 +82,7 @@ class Generator:
             seconds = self._steps.pop() * EXPIRY_STEP_S + self._now_s * word.startswith("T")
             return str(seconds * (1000 if word.endswith("M") else 1))
         choices = {
-            "K": ["{t}a", "{t}b", "{t}c"],
+            "K": KEYS,
             "V": ["", "text", "5", *INTEGERS],
             "N": ["0", "1", "2", "9", "-1", "-3", "-20", "x"],
             "I": INTEGERS,
@@ -116,6 +117,8 @@ class Connections:
 
     def compare(self, words: list[str]) -> None:
         name, request = words[0], [word.encode() for word in words]
+        if name == "DBSIZE":  # Redis counts an expired key until a command or a timer removes it.
+            self._theirs.call(" ".join(["EXISTS", *KEYS]))
         ours, theirs = self._ours.call(request), self._theirs.call(request)
         self._log.append(f"{self._name}: {' '.join(words)} -> {theirs!r}")
         if name == "EXEC" and isinstance(theirs, list) and isinstance(ours, list):
@@ -150,7 +153,7 @@ def compare_sequence(port: int, seed: int) -> None:
             client.compare(generator.command(templates))
         for client in clients:
             client.compare(["EXEC"])
-        for key in ("{t}a", "{t}b", "{t}c"):
+        for key in KEYS:
             clients[0].compare(["GET", key])
             clients[0].compare(["TTL", key])
 
