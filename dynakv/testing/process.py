@@ -29,6 +29,7 @@ from dynakv.server.ports import HOST, free_ports
 # busy with other tests.
 START_TIMEOUT_S: Final = 90.0
 STOP_TIMEOUT_S: Final = 10.0  # Time allowed for a graceful shutdown before the node is killed.
+PAUSE_TIMEOUT_S: Final = 1.0  # Time to wait for confirmation that a node has been suspended.
 POLL_INTERVAL_S: Final = 0.02
 REPORT_LINES: Final = 40  # Lines of each run's log in a report.
 PORTS_PER_NODE: Final = 4
@@ -150,8 +151,7 @@ class NodeProcess:
         """Crash the node with SIGKILL and wait for it to exit. Do nothing if it is not running."""
         if self.running:
             self.send(signal.SIGKILL)
-            self._runs[-1].process.wait()
-            assert not self.running  # Reading the property also closes the pipe.
+            self._runs[-1].process.communicate()  # This also closes the pipe.
 
     def stop(self) -> None:
         """Shut the node down gracefully, or kill it after 10 s. Do nothing if it is not running."""
@@ -171,9 +171,19 @@ class NodeProcess:
         self.send(signal.SIGSTOP)
         self._is_paused = True
         # The signal is asynchronous, so the node could otherwise still answer the next request.
-        # WNOWAIT leaves the status for `Popen`. macOS has `waitid` only from Python 3.13.
-        if hasattr(os, "waitid") and self.running:
-            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        # Reaching the limit is not an error, because gevent collects the status before we see it.
+        end = time.monotonic() + PAUSE_TIMEOUT_S
+        while not self._has_stopped() and time.monotonic() < end:
+            time.sleep(POLL_INTERVAL_S)
+
+    def _has_stopped(self) -> bool:
+        if not hasattr(os, "waitid"):  # macOS has it only from Python 3.13.
+            return True
+        flags = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT  # Leave the status for `Popen`.
+        try:
+            return os.waitid(os.P_PID, self.pid, flags) is not None
+        except ChildProcessError:  # The process has exited, and its status has been collected.
+            return True
 
     def resume(self) -> None:
         """Continue a paused node with SIGCONT.
