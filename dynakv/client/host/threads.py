@@ -9,8 +9,11 @@ wait for them without blocking the others.
 This module never imports gevent unless the application has done so.
 """
 
+import _socket
 import _thread
 import asyncio
+import functools
+import gc
 import importlib
 import sys
 import threading
@@ -132,17 +135,41 @@ class NativeThread:
             self._ended.set()
 
 
-class _ThreadingForGrpc:
-    """The `threading` module for gRPC's extension module, which has no setting for its poller.
+class _ModuleForGrpc:
+    """A standard module as gRPC's extension module sees it, with native replacements.
 
-    Only a thread that gRPC starts for this client is native, so the application's own use of gRPC
-    is not affected.
+    The replacements apply only in the client's threads, so the application's own use of gRPC is not
+    affected.
     """
 
+    def __init__(self, module: str, **native: object) -> None:
+        self._module = importlib.import_module(module)
+        self._native = native
+
     def __getattr__(self, name: str) -> Any:
-        if name == "Thread" and _is_native_thread():
-            return NativeThread
-        return getattr(threading, name)
+        if name in self._native and _is_native_thread():
+            return self._native[name]
+        return getattr(self._module, name)
+
+
+@functools.cache
+def _make_grpc_native() -> None:
+    """Keep gevent's threads, sockets and locks out of gRPC's asyncio API. gRPC has no such option.
+
+    A socket or lock of gevent belongs to the hub of one thread, and the client's threads run no
+    hub. Two clients that waited for gRPC's global lock would therefore never wake up.
+    """
+    cygrpc = vars(importlib.import_module("grpc._cython.cygrpc"))
+    cygrpc["threading"] = _ModuleForGrpc("threading", Thread=NativeThread)
+    cygrpc["socket"] = _ModuleForGrpc("socket", socketpair=_socket.socketpair)
+    # Only the garbage collector can see the lock. It is gevent's if the patching came first.
+    states = [found for found in gc.get_objects() if type(found) is cygrpc.get("_AioState")]
+    for field in gc.get_referents(*states):
+        if hasattr(field, "_block"):
+            vars(field)["_block"] = unpatched("_thread", "allocate_lock")()
+    # The client imports these on its first error, and an import takes a lock too.
+    for module in ("google.rpc.error_details_pb2", "google.rpc.status_pb2"):
+        importlib.import_module(module)
 
 
 def start_loop() -> tuple[asyncio.AbstractEventLoop, threading.Thread | NativeThread]:
@@ -165,7 +192,7 @@ def start_loop() -> tuple[asyncio.AbstractEventLoop, threading.Thread | NativeTh
     if is_gevent_active():
         import uvloop  # Unlike asyncio's loop, it uses none of the modules that gevent patches.
 
-        vars(importlib.import_module("grpc._cython.cygrpc"))["threading"] = _ThreadingForGrpc()
+        _make_grpc_native()
         loop, thread = uvloop.new_event_loop(), NativeThread(run)
     else:
         loop = asyncio.new_event_loop()
@@ -189,3 +216,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return asyncio.get_running_loop()
     except RuntimeError:
         return None
+
+
+if is_gevent_active():
+    _make_grpc_native()  # A later `gc.freeze()` would hide the lock.

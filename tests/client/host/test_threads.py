@@ -50,6 +50,26 @@ except UsageError as error:
 
 
 @pytest.mark.nightly
+@needs_gevent
+def test_clients_under_gevent_open_and_close_concurrently(world: World) -> None:
+    """Their threads compete for gRPC's global lock, which must not be a lock of gevent."""
+    script = f"""
+from gevent import monkey
+monkey.patch_all()
+import gevent, sys
+from dynakv import Client
+sys.setswitchinterval(1e-5)
+def use():
+    with Client({world.endpoints}, timeout=20) as client:
+        client.get("k")
+for _ in range(30):
+    gevent.joinall([gevent.spawn(use) for _ in range(4)], raise_error=True)
+print("done")
+"""
+    assert run_script(script) == ["done"]
+
+
+@pytest.mark.nightly
 @pytest.mark.skipif(not find_spec("eventlet"), reason="eventlet is not installed")
 def test_a_call_under_eventlet_fails_at_once(world: World) -> None:
     script = f"""
