@@ -12,7 +12,7 @@ from tests.support.scripts import run_script
 needs_gevent = pytest.mark.skipif(not find_spec("gevent"), reason="gevent is not installed")
 
 
-@pytest.mark.nightly
+@pytest.mark.slow
 @needs_gevent
 @pytest.mark.parametrize(
     "imports_first",
