@@ -70,3 +70,18 @@ def test_unfinished_calls_are_limited_and_a_lost_write_has_an_unknown_outcome(
         await client.close()
 
     run(scenario())
+
+
+def test_a_channel_that_could_not_connect_is_replaced(run: Run) -> None:
+    """A new channel resolves the host name again, while the old one would keep its IP address."""
+
+    async def main() -> None:
+        client = AdminClient(lambda: {"n2": "127.0.0.1:1"})
+        channels: list[object] = []
+        for _ in range(2):
+            await client.call("n2", "GetRingState", GetRingStateRequest(), 1_000)
+            channels += client._channels.values()
+        await client.close()
+        assert channels[0] is not channels[1]
+
+    run(main())
