@@ -123,6 +123,10 @@ PENDING_SCRIPTS_MAX: Final = 4_096
 # Time until a script starts its last commit. It includes waiting and all attempts.
 SCRIPT_TIMEOUT_MS: Final = 10_000
 
+# Scripts on the same keys that share one commit, and the time after which no more are added.
+SHARED_COMMIT_SCRIPTS_MAX: Final = 64
+SHARED_COMMIT_MS_MAX: Final = 100
+
 # After a conflict, a script waits for a random time up to this long.
 SCRIPT_RETRY_MS: Final = 2
 

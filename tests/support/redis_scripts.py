@@ -88,7 +88,14 @@ def _encode(words: Sequence[object]) -> bytes:
 class ScriptServer:
     """A server whose clock is `clock_offset_ms` ahead of the clock of its Raft groups."""
 
-    def __init__(self, node: AutoRespondingNode, listener: Any, stack: ExitStack) -> None:
+    def __init__(
+        self,
+        node: AutoRespondingNode,
+        listener: Any,
+        stack: ExitStack,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self.loop = loop
         self.node = node
         self.clock_offset_ms = 0
         self.scripts = listener.server.scripts
@@ -117,7 +124,7 @@ def script_server() -> Iterator[ScriptServer]:
     thread.start()
     try:
         with ExitStack() as stack:
-            yield ScriptServer(node, listener, stack)
+            yield ScriptServer(node, listener, stack, loop)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()

@@ -7,10 +7,13 @@ it may have been applied.
 
 The reply, even an error, is sent only after the commit has checked the script's reads. A client
 therefore never sees a result that was computed from an inconsistent view of the keys.
+
+Scripts that wait for the same keys share a commit. The first one runs its *followers* after itself
+in its own transaction. A hot key thus needs one read and one commit for many scripts.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -33,6 +36,9 @@ from dynakv.faults import log_fault
 _EVAL_COMMANDS: Final = ("EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO")
 # The commands without keys that a script may call.
 _LOCAL_COMMANDS: Final = frozenset({"ECHO", "PING", "TIME", "INCRBYFLOAT"})
+_COMMIT_INTERRUPTED: Final = replies.error(
+    "UNKNOWNOUTCOME the commit of the script was interrupted; it may have been applied"
+)
 _NO_WRITES_FLAG: Final = b"no-writes"
 _SHEBANG_FLAGS: Final = frozenset(
     {_NO_WRITES_FLAG, b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys", b""}
@@ -168,41 +174,112 @@ class _ScriptRun:
         self._join_replies = join_replies
         self._null_array = replies.NULL_ARRAYS[conn.protocol]
         self._keys = [key for s in steps if isinstance(s, ScriptCall) for key in s.request.keys]
+        # Scripts can share a commit if they have the same caller, keyspace, protocol and keys.
+        self._queue_id = (batches, conn.protocol, *self._keys)
+        self._may_share = bool(self._keys) and not watched
+        self._lock_timeout = asyncio.timeout(None)
+        # Set while or after another script commits this one. The result is None after a conflict.
+        self._shared_reply: asyncio.Future[bytes | None] | None = None
 
     async def run(self) -> bytes:
         """Return the encoded reply. Raise TimeoutError only if nothing was written."""
         server = self._conn.server
         deadline = asyncio.get_running_loop().time() + limits.redis.SCRIPT_TIMEOUT_MS / 1000
-        async with (
-            asyncio.timeout_at(deadline) as lock_timeout,
-            server.scripts.locks.hold(self._batches.keyspace, self._keys),
-        ):
-            lock_timeout.reschedule(None)  # A commit must not be interrupted.
-            while (reply := await self._attempt(deadline)) is None:
-                await asyncio.sleep(server.random.random() * limits.redis.SCRIPT_RETRY_MS / 1000)
-                if asyncio.get_running_loop().time() >= deadline:
-                    raise TimeoutError
-            return reply
+        self._lock_timeout = asyncio.timeout_at(deadline)
+        if self._may_share:
+            server.scripts.waiting.add(self._queue_id, self)
+        try:
+            async with (
+                self._lock_timeout,
+                server.scripts.locks.hold(self._batches.keyspace, self._keys),
+            ):
+                self._lock_timeout.reschedule(None)  # A commit must not be interrupted.
+                server.scripts.waiting.discard(self._queue_id, self)
+                reply = None if self._shared_reply is None else await self._shared_reply
+                return await self._repeat_attempts(deadline) if reply is None else reply
+        finally:
+            server.scripts.waiting.discard(self._queue_id, self)
+
+    async def _repeat_attempts(self, deadline: float) -> bytes:
+        while asyncio.get_running_loop().time() < deadline:
+            if (reply := await self._attempt(deadline)) is not None:
+                return reply
+            pause_ms = self._conn.server.random.random() * limits.redis.SCRIPT_RETRY_MS
+            await asyncio.sleep(pause_ms / 1000)
+        raise TimeoutError
 
     async def _attempt(self, deadline: float) -> bytes | None:
-        """Run all steps and commit them. Return the reply, or None after a conflict."""
+        """Run all steps and commit them. Return the reply, or None if they must run again."""
+        # The followers are chosen before the read, which must not be older than their requests.
+        candidates = self._find_followers()
+        followers: dict[_ScriptRun, bytes] | None = {}
         transaction = OptimisticTransaction(self._conn, self._batches, self._watched)
         try:
             try:
                 async with asyncio.timeout_at(deadline):
                     await transaction.fetch(self._keys)
-                    reply = self._join_replies(
-                        [await self._run_step(transaction, step) for step in self._steps]
-                    )
+                    reply = await self._run_steps(transaction)
+                    followers = await self._run_followers(transaction, candidates)
             except ScriptAbortedError as error:
                 transaction.discard_writes()
                 reply = replies.error(str(error))
-            result = await transaction.commit()
+            if followers is None or not followers.keys() <= set(self._find_followers()):
+                return None
+            result = await _commit(transaction, followers)
         finally:
             transaction.close()
         if result is CommitResult.WATCH_FAILED:
             return self._null_array
         return reply if result is CommitResult.COMMITTED else None
+
+    def _find_followers(self) -> list["_ScriptRun"]:
+        """Return the waiting scripts that may share this script's commit, oldest first."""
+        if not self._may_share:
+            return []
+        waiting = self._conn.server.scripts.waiting.first(self._queue_id)
+        return [run for run in waiting if run.can_follow]
+
+    async def _run_followers(
+        self, transaction: OptimisticTransaction, candidates: list["_ScriptRun"]
+    ) -> dict["_ScriptRun", bytes] | None:
+        """Run followers for a limited time, and return their replies.
+
+        Return None if one of them exceeds a limit or fails. The transaction then holds a part of
+        its writes and must not be committed. That follower and this script later run alone.
+        """
+        loop = asyncio.get_running_loop()
+        end = loop.time() + limits.redis.SHARED_COMMIT_MS_MAX / 1000
+        followers = {}
+        for run in candidates:
+            if loop.time() >= end:
+                break
+            try:
+                followers[run] = await run._run_steps(transaction)  # noqa: SLF001
+            except (CommandError, ScriptAbortedError):
+                self._may_share = run._may_share = False  # noqa: SLF001
+                return None
+        return followers
+
+    @property
+    def can_follow(self) -> bool:
+        """True if this waiting script has not timed out and is not part of another commit."""
+        return self._may_share and self._shared_reply is None and not self._lock_timeout.expired()
+
+    def begin_shared_commit(self) -> None:
+        """Stop this follower's timeout, because its writes may be applied from now on."""
+        self._lock_timeout.reschedule(None)
+        self._shared_reply = asyncio.get_running_loop().create_future()
+
+    def end_shared_commit(self, reply: bytes | None) -> None:
+        """Give this follower its reply, or None if nothing was done and it must run again."""
+        assert self._shared_reply is not None
+        if not self._shared_reply.cancelled():
+            self._shared_reply.set_result(reply)
+        if reply is None:
+            self._shared_reply = None
+
+    async def _run_steps(self, transaction: OptimisticTransaction) -> bytes:
+        return self._join_replies([await self._run_step(transaction, step) for step in self._steps])
 
     async def _run_step(
         self, transaction: OptimisticTransaction, step: CommandPlan | ScriptCall
@@ -244,6 +321,26 @@ class _ScriptRun:
         if login is not None and (denial := login.check(command, request, self._batches.keyspace)):
             raise replies.failure_error(denial)
         return command
+
+
+async def _commit(
+    transaction: OptimisticTransaction, followers: dict[_ScriptRun, bytes]
+) -> CommitResult:
+    """Commit a transaction, and pass its outcome on to the followers that ran in it."""
+    outcomes: Mapping[_ScriptRun, bytes | None] = dict.fromkeys(followers, _COMMIT_INTERRUPTED)
+    for run in followers:
+        run.begin_shared_commit()
+    try:
+        result = await transaction.commit()
+    except CommandError as error:
+        outcomes = dict.fromkeys(followers, replies.error(str(error)))
+        raise
+    else:
+        outcomes = followers if result is CommitResult.COMMITTED else dict.fromkeys(followers)
+        return result
+    finally:
+        for run, reply in outcomes.items():
+            run.end_shared_commit(reply)
 
 
 def script(conn: ClientState, request: Request) -> bytes:

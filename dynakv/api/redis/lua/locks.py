@@ -4,8 +4,12 @@ The locks only prevent wasted attempts on a hot key. Atomicity does not depend o
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Hashable, Iterable
 from contextlib import asynccontextmanager
+from itertools import islice
+from typing import Any
+
+from dynakv import limits
 
 
 class KeyLocks:
@@ -35,3 +39,27 @@ class KeyLocks:
             for name in names:
                 if self._last.get(name) is done:
                     del self._last[name]
+
+
+class WaitingScripts:
+    """Queues of the scripts that wait for a lock. The scripts in one queue can share a commit."""
+
+    def __init__(self) -> None:
+        """Start without queues."""
+        self._queues: dict[Hashable, dict[Any, None]] = {}
+
+    def add(self, queue_id: Hashable, script: object) -> None:
+        """Add a script at the end of a queue."""
+        self._queues.setdefault(queue_id, {})[script] = None
+
+    def discard(self, queue_id: Hashable, script: object) -> None:
+        """Remove a script from a queue if it is there."""
+        queue = self._queues.get(queue_id, {})
+        queue.pop(script, None)
+        if not queue:
+            self._queues.pop(queue_id, None)
+
+    def first(self, queue_id: Hashable) -> list[Any]:
+        """Return the oldest scripts of a queue, as many as can follow one script into a commit."""
+        queue = self._queues.get(queue_id, {})
+        return list(islice(queue, limits.redis.SHARED_COMMIT_SCRIPTS_MAX - 1))

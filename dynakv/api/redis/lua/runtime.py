@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 
 from dynakv.api.redis.lua.cache import ScriptCache
-from dynakv.api.redis.lua.locks import KeyLocks
+from dynakv.api.redis.lua.locks import KeyLocks, WaitingScripts
 from dynakv.api.redis.lua.pool import WorkerPool
 
 
@@ -15,6 +15,7 @@ class ScriptRuntime:
         """Create the state. No process starts until a script runs."""
         self.cache = ScriptCache()
         self.locks = KeyLocks()
+        self.waiting = WaitingScripts()
         self.workers = WorkerPool()
         self.tasks: set[asyncio.Task[None]] = set()
 

@@ -215,7 +215,73 @@ def test_scripts_on_one_key_do_not_conflict_on_one_node(server: ScriptServer) ->
     for client in clients:
         client.send("EVAL", INCREMENT, 1, "n")
     assert sorted(client.receive() for client in clients) == [*range(1, 11)]
-    assert sum(isinstance(request, ExecuteRequest) for request in server.node.requests) == 10
+    assert sum(isinstance(request, ExecuteRequest) for request in server.node.requests) <= 10
+
+
+def run_while_locked(server: ScriptServer, *sources: str) -> list[Any]:
+    """Make scripts on the key `n` wait in this order, and return their replies."""
+    release = asyncio.Event()
+
+    async def hold_lock() -> None:
+        async with server.scripts.locks.hold("default", [b"n"]):
+            await release.wait()
+
+    holder = asyncio.run_coroutine_threadsafe(hold_lock(), server.loop)
+    clients = [server.connect() for _ in sources]
+    for count, (client, source) in enumerate(zip(clients, sources, strict=True), start=1):
+        client.send("EVAL", source, 1, "n")
+        while len(server.scripts.tasks) < count:
+            server.client.call("PING")
+    server.client.call("PING")
+    server.loop.call_soon_threadsafe(release.set)
+    holder.result()
+    return [client.receive() for client in clients]
+
+
+@pytest.fixture
+def patient_server(server: ScriptServer, monkeypatch: pytest.MonkeyPatch) -> ScriptServer:
+    """Return the server, with no time limit that could split a shared commit on a busy machine."""
+    monkeypatch.setattr(limits.redis, "SHARED_COMMIT_MS_MAX", 600_000)
+    monkeypatch.setattr(limits.redis, "SCRIPT_TIMEOUT_MS", 600_000)
+    while server.scripts.tasks:
+        server.client.call("PING")
+    return server
+
+
+def test_waiting_scripts_share_a_commit(
+    patient_server: ScriptServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.redis, "SHARED_COMMIT_SCRIPTS_MAX", 3)
+    assert run_while_locked(patient_server, *[INCREMENT] * 5) == [1, 2, 3, 4, 5]
+    assert sum(isinstance(r, ExecuteRequest) for r in patient_server.node.requests) == 2
+    assert patient_server.node.value(b"n") == b"5"
+
+
+def test_all_scripts_of_a_shared_commit_run_again_after_a_conflict(
+    patient_server: ScriptServer,
+) -> None:
+    patient_server.node.before_execute.append(ExecuteRequest("default", [(Put(b"n", b"10"),)]))
+    assert run_while_locked(patient_server, *[INCREMENT] * 3) == [11, 12, 13]
+
+
+def test_no_script_of_a_shared_commit_runs_again_after_an_unknown_outcome(
+    patient_server: ScriptServer,
+) -> None:
+    patient_server.node.loses_results = True
+    for reply in run_while_locked(patient_server, *[INCREMENT] * 3):
+        assert reply.startswith("UNKNOWNOUTCOME")
+    assert patient_server.node.value(b"n") == b"3"
+
+
+def test_an_aborted_script_does_not_affect_the_others_that_wait(
+    patient_server: ScriptServer,
+) -> None:
+    aborted = "redis.call('SET', KEYS[1], 100) return string.rep('x', 2^28)"
+    first, second, error, last = run_while_locked(
+        patient_server, INCREMENT, INCREMENT, aborted, INCREMENT
+    )
+    assert (first, second, last) == (1, 2, 3)
+    assert error.endswith("nothing was done")
 
 
 def test_pipelined_commands_see_the_writes_of_a_script(server: ScriptServer) -> None:
