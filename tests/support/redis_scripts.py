@@ -128,7 +128,8 @@ def script_server() -> Iterator[ScriptServer]:
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
-        loop.run_until_complete(listener.stop(1))
+        loop.run_until_complete(listener.stop())
+        loop.run_until_complete(asyncio.sleep(0.01))  # The aborted sockets close in callbacks.
         loop.close()
 
 

@@ -120,10 +120,10 @@ class OptimisticTransaction:
 
     def _check_new_keys(self, new_keys: Iterable[bytes]) -> None:
         keys = [*new_keys]
-        if len(self._rows) + len(keys) > limits.redis.SCRIPT_KEYS_MAX:
+        if len(self._watched) + len(self._rows) + len(keys) > limits.redis.SCRIPT_KEYS_MAX:
             raise ScriptAbortedError(
-                f"ERR a script can use at most {limits.redis.SCRIPT_KEYS_MAX} keys; nothing was"
-                " done"
+                f"ERR a script can use at most {limits.redis.SCRIPT_KEYS_MAX} keys, including the"
+                " watched keys; nothing was done"
             )
         if keys:
             keys += [next(iter(self._rows), keys[0]), *(check.key for check in self._watched)]

@@ -289,6 +289,7 @@ class _ScriptRun:
             reply = await self._conn.server.scripts.workers.run(step.request, call)
         else:
             reply = await transaction.run(step)
+            await asyncio.sleep(0)  # A long transaction must not block the event loop.
         transaction.charge(len(reply))
         return reply
 

@@ -1,14 +1,16 @@
-"""The parts of a script's environment that Python implements: `cjson` and `redis.sha1hex`.
+"""The parts of a script's environment that Python implements: `cjson`, `bit`, `redis.sha1hex`.
 
 `sandbox.lua` wraps these functions. They return only bytes, numbers, booleans and Lua values,
 because any other result would give the script a Python object.
 
-The formats are those of Lua CJSON 2.1 with its default settings, which Redis includes.
+They follow Lua CJSON 2.1 with its default settings and Lua BitOp 1.0, which Redis includes.
 """
 
 import json
 import math
+import operator
 from collections.abc import Callable
+from functools import reduce
 from hashlib import sha1
 from typing import Any, Final
 
@@ -73,7 +75,36 @@ def _decode_json(text: bytes, create_table: Callable[[], Any], null: object) -> 
     return convert(json.loads(text.decode(errors="surrogateescape"), parse_int=float, strict=False))
 
 
+def _to_int32(number: float) -> int:
+    return (round(number) + (1 << 31)) % (1 << 32) - (1 << 31)
+
+
+def _rotate_left(value: int, count: int) -> int:
+    value, count = value % (1 << 32), count % 32
+    return value << count | value >> (32 - count)
+
+
+_BIT_OPERATIONS: Final[dict[bytes, Callable[..., int]]] = {
+    b"tobit": operator.pos,
+    b"bnot": operator.invert,
+    b"band": lambda *values: reduce(operator.and_, values),
+    b"bor": lambda *values: reduce(operator.or_, values),
+    b"bxor": lambda *values: reduce(operator.xor, values),
+    b"lshift": lambda value, count: value << count % 32,
+    b"rshift": lambda value, count: value % (1 << 32) >> count % 32,
+    b"arshift": lambda value, count: value >> count % 32,
+    b"rol": _rotate_left,
+    b"ror": lambda value, count: _rotate_left(value, -count),
+    b"bswap": lambda value: int.from_bytes(value.to_bytes(4, signed=True), "little"),
+}
+
+
+def _apply_bit_operation(name: bytes, *numbers: float) -> int:
+    return _to_int32(_BIT_OPERATIONS[name](*map(_to_int32, numbers)))
+
+
 FUNCTIONS: Final[dict[bytes, Callable[..., object]]] = {
+    b"bit": _apply_bit_operation,
     b"sha1hex": _sha1hex,
     b"encode_json": _encode_json,
     b"decode_json": _decode_json,

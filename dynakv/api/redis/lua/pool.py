@@ -145,6 +145,11 @@ def _describe_exit(status: int, request: RunRequest) -> ScriptAbortedError:
         return ScriptAbortedError(
             f"ERR the script used more than {request.cpu_ms_max} ms of CPU time; nothing was done"
         )
+    if status in (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT):
+        return ScriptAbortedError(
+            "ERR the script crashed the Lua interpreter, for example with a pattern that overflows"
+            " the stack; nothing was done"
+        )
     return ScriptAbortedError(
         f"UNAVAILABLE the process that ran the script ended with status {status}; nothing was done"
     )

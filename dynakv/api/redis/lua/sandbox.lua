@@ -128,7 +128,25 @@ function cjson.decode(text)
   return host("decode_json", tostring(text), function() return {} end, json_null)
 end
 
-local env = {redis = redis, cjson = cjson}
+local bit = {}
+for name in string.gmatch("tobit bnot band bor bxor lshift rshift arshift rol ror bswap", "%S+") do
+  bit[name] = function(...)
+    local numbers = {...}
+    for i = 1, math.max(select("#", ...), 1) do
+      numbers[i] = tonumber(numbers[i] or "")
+        or error(format("bad argument #%d to '%s' (number expected)", i, name), 2)
+    end
+    return host("bit", name, unpack(numbers))
+  end
+end
+
+function bit.tohex(value, digits)
+  digits = digits or 8
+  local text = format(digits < 0 and "%08X" or "%08x", bit.tobit(value) % 2 ^ 32)
+  return sub(text, 9 - math.min(math.abs(digits), 8))
+end
+
+local env = {redis = redis, cjson = cjson, bit = bit}
 for name in string.gmatch([[
   _VERSION assert collectgarbage coroutine error gcinfo getmetatable ipairs math next pairs rawequal
   rawget rawset select setmetatable string table tonumber tostring type xpcall]], "%S+") do
@@ -176,7 +194,7 @@ end
 return function(source, sha, keys, arguments, null, compile_only)
   local script, problem = nil, "user_script:1: precompiled scripts are not allowed"
   if sub(source, 1, 1) ~= "\27" then
-    -- This constant keeps the chunk name alive while Lua parses (CVE-2025-49844).
+    -- The chunk name is a constant, so Lua cannot free it while parsing (CVE-2025-49844).
     script, problem = loadstring(gsub(source, "^#!", "--"), "@user_script")
   end
   if problem == OUT_OF_MEMORY then return nil end

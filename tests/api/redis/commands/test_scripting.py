@@ -67,6 +67,12 @@ REPLIES = {
     """local t = cjson.decode('{"a":[2,null,"b"]}').a return {t[1], t[2] == cjson.null, t[3]}""": (
         "*3\r\n:2\r\n:1\r\n$1\r\nb\r\n"
     ),
+    "return {bit.band(7, '6', 3), bit.bnot(0), bit.lshift(3, 63), bit.rshift(-1, 28)}": (
+        "*4\r\n:2\r\n:-1\r\n:-2147483648\r\n:15\r\n"
+    ),
+    "return bit.tohex(bit.bswap(bit.ror(0x12345678, 4))) .. bit.tohex(-2, -2)": (
+        "$10\r\n67452381FE\r\n"
+    ),
     "return (pcall(cjson.decode, '{'))": "$-1\r\n",
 }
 

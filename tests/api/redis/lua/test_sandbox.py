@@ -32,8 +32,9 @@ for _, name in ipairs({'string', '_G'}) do visit(_G[name], name) end
 return names
 """
 GLOBALS = (
-    "assert cjson collectgarbage coroutine error gcinfo getmetatable ipairs math next pairs pcall"
-    " rawequal rawget rawset redis select setmetatable table tonumber tostring type unpack xpcall"
+    "assert bit cjson collectgarbage coroutine error gcinfo getmetatable ipairs math next pairs"
+    " pcall rawequal rawget rawset redis select setmetatable table tonumber tostring type unpack"
+    " xpcall"
 )
 
 
@@ -62,6 +63,8 @@ def test_a_script_reaches_only_the_documented_libraries(server: ScriptServer) ->
         "cjson.decode, '\"\\\\ud800\"'",
         "function() local t = {} t[1] = t return cjson.encode(t) end",
         "function() local function f() return 1 + f() end f() end",
+        "bit.band, 1, {}",
+        "bit.bnot, 1 / 0",
         "unpack, {}, -2^31, 2^31 - 1",
         "redis.call, 'NO.SUCH.COMMAND'",
     ],
