@@ -279,15 +279,16 @@ def test_no_script_of_a_shared_commit_runs_again_after_an_unknown_outcome(
     assert patient_server.node.value(b"n") == b"3"
 
 
+@pytest.mark.parametrize("position", [0, 1, 2])
 def test_an_aborted_script_does_not_affect_the_others_that_wait(
-    patient_server: ScriptServer,
+    patient_server: ScriptServer, position: int
 ) -> None:
     aborted = "redis.call('SET', KEYS[1], 100) return string.rep('x', 2^28)"
-    first, second, error, last = run_while_locked(
-        patient_server, INCREMENT, INCREMENT, aborted, INCREMENT
-    )
-    assert (first, second, last) == (1, 2, 3)
-    assert error.endswith("nothing was done")
+    sources = [INCREMENT] * 3
+    sources.insert(position, aborted)
+    results = run_while_locked(patient_server, *sources)
+    assert results.pop(position).endswith("nothing was done")
+    assert results == [1, 2, 3]
 
 
 def test_pipelined_commands_see_the_writes_of_a_script(server: ScriptServer) -> None:
