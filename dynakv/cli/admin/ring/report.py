@@ -42,9 +42,10 @@ def format_table(report: RingReport, *, color: bool) -> str:
     if balance.ideal_max > balance.ideal_min:
         ideal += f" to {balance.ideal_max:.1f}"
     quorums = f"N={report.n}, R={report.read_quorum}, W={report.write_quorum}"
+    groups = "1 shard group" if report.group_count == 1 else f"{report.group_count} shard groups"
     spread = f"min {balance.min}, max {balance.max}, ideal {ideal} shard groups per node"
     lines = [
-        f"keyspace {report.keyspace}: {report.mode}, {report.group_count} shard groups, {quorums}",
+        f"keyspace {report.keyspace}: {report.mode}, {groups}, {quorums}",
         f"layout epoch {report.epoch}, digest {report.digest}, reported by {report.answered_by}",
         *([report.change.summary] if report.change is not None else []),
         *(f"staged: {change}" for change in report.staged),
