@@ -188,7 +188,7 @@ def find_keyspace(client: "dynakv.Client", name: str) -> "dynakv.RingKeyspace":
     """Return a keyspace from the cluster's layout, or raise UsageError if it does not exist."""
     keyspaces = {keyspace.name: keyspace for keyspace in client.ring().keyspaces}
     if name not in keyspaces:
-        raise UsageError(f"keyspace {name!r} does not exist; there are {', '.join(keyspaces)}")
+        raise UsageError(f"keyspace {name!r} does not exist; there are: {', '.join(keyspaces)}")
     return keyspaces[name]
 
 

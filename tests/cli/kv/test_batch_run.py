@@ -104,7 +104,7 @@ def test_invalid_arguments_are_usage_errors(
 @pytest.mark.parametrize(
     ("words", "line"),
     [
-        (["-k", "x"], "dynakv-cli: keyspace 'x' does not exist; there are default, ks\n"),
+        (["-k", "x"], "dynakv-cli: keyspace 'x' does not exist; there are: default, ks\n"),
         (["--w", "4"], "--w = 4: must be between 1 and 3, the replicas of keyspace default\n"),
     ],
 )

@@ -122,7 +122,7 @@ def test_exit_ends_the_prompt(store: FakeStore, monkeypatch: pytest.MonkeyPatch,
         ("put 'a b", "No closing quotation; quote arguments that contain spaces"),
         ("batch -", "FILE is -, but nothing is piped in"),
         ("shell", "no such command 'shell'"),
-        ("use nowhere", "keyspace 'nowhere' does not exist; there are default, ks"),
+        ("use nowhere", "keyspace 'nowhere' does not exist; there are: default, ks"),
     ],
 )
 def test_an_invalid_line_prints_a_one_line_error(
