@@ -18,7 +18,7 @@ from dynakv.reports.cluster import ClusterStatus, Health
 from dynakv.v1 import auth_pb2
 from dynakv.v1.kvstore_pb2 import CountRequest, CountResponse
 
-# The limit for all keyspaces together. A node counts for a quarter of the time that a call allows.
+# The limit for all keyspaces together. A node ends each call after about `COUNT_CALL_MS`.
 TIMEOUT_MS: Final = 2_000
 
 _READING: Final = (auth_pb2.PERMISSION_READ, auth_pb2.PERMISSION_ADMIN)
