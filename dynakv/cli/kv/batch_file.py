@@ -69,7 +69,8 @@ FIELDS: Final = {
 }
 _IGNORED: Final = {"op", "stamp"}  # The output of `export` includes a stamp.
 _NAMES: Final = _IGNORED.union(*FIELDS.values())
-_LINE_CHARACTERS_MAX: Final = 16 << 20  # Enough for the largest value in base64 or with escapes.
+# Enough for the largest value, in which JSON may escape each byte as six characters.
+_LINE_CHARACTERS_MAX: Final = 7 * limits.api.VALUE_BYTES_HARD_MAX
 
 
 def detect_format(path: str, given: BatchFormat | None) -> BatchFormat:
@@ -79,15 +80,24 @@ def detect_format(path: str, given: BatchFormat | None) -> BatchFormat:
     return BatchFormat.CSV if Path(path).suffix.lower() == ".csv" else BatchFormat.JSON
 
 
-def parse_lines(
-    lines: Iterable[str], file_format: BatchFormat
-) -> Iterator[BatchEntry | ParseError]:
-    """Yield an entry or an error for each line that is not empty.
+def parse_lines(file: TextIO, file_format: BatchFormat) -> Iterator[BatchEntry | ParseError]:
+    """Yield an entry or an error for each line that is not empty. Stop at an overlong line.
 
     Raises:
         UsageError: The first row of a CSV file is not a valid header.
     """
-    return _parse_csv(lines) if file_format is BatchFormat.CSV else _parse_json(lines)
+    overlong: list[ParseError] = []
+
+    def read_lines() -> Iterator[str]:
+        for number, line in enumerate(iter(lambda: file.readline(_LINE_CHARACTERS_MAX + 1), ""), 1):
+            if len(line) > _LINE_CHARACTERS_MAX:
+                text = f"has more than {_LINE_CHARACTERS_MAX} characters; later lines were not read"
+                overlong.append(ParseError(number, text))
+                return
+            yield line
+
+    yield from (_parse_csv if file_format is BatchFormat.CSV else _parse_json)(read_lines())
+    yield from overlong
 
 
 def _parse_json(lines: Iterable[str]) -> Iterator[BatchEntry | ParseError]:
@@ -97,7 +107,7 @@ def _parse_json(lines: Iterable[str]) -> Iterator[BatchEntry | ParseError]:
         try:
             fields = json.loads(line)
         except (ValueError, RecursionError) as error:
-            yield ParseError(number, f"invalid JSON (CSV needs --format csv): {error}")
+            yield ParseError(number, f"invalid JSON (CSV needs batch --format csv): {error}")
             continue
         if isinstance(fields, dict):
             yield _entry_or_error(number, fields)
@@ -108,7 +118,10 @@ def _parse_json(lines: Iterable[str]) -> Iterator[BatchEntry | ParseError]:
 def _parse_csv(lines: Iterable[str]) -> Iterator[BatchEntry | ParseError]:
     csv.field_size_limit(_LINE_CHARACTERS_MAX)
     rows = csv.reader(lines, strict=True)
-    columns = _parse_header(next(rows, []))
+    try:
+        columns = _parse_header(next(rows, []))
+    except csv.Error as error:
+        raise UsageError(f"line 1: invalid CSV: {error}") from None
     while True:
         number = rows.line_num + 1  # The first line of the row.
         try:

@@ -5,13 +5,14 @@ import json
 
 import pytest
 
+from dynakv.cli.kv import batch_file
 from dynakv.cli.kv.batch_file import BatchEntry, BatchOp, ParseError, detect_format, parse_lines
 from dynakv.cli.kv.options import BatchFormat
 from dynakv.errors import UsageError
 
 
 def json_entries(*lines: str) -> list[BatchEntry | ParseError]:
-    return list(parse_lines([f"{line}\n" for line in lines], BatchFormat.JSON))
+    return list(parse_lines(io.StringIO("\n".join(lines)), BatchFormat.JSON))
 
 
 def csv_entries(text: str) -> list[BatchEntry | ParseError]:
@@ -57,7 +58,7 @@ def test_the_stamp_field_is_ignored_so_that_list_output_is_a_valid_batch() -> No
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("key,value", "invalid JSON (CSV needs --format csv): "),
+        ("key,value", "invalid JSON (CSV needs batch --format csv): "),
         ("[" * 100_000, "invalid JSON (CSV needs"),
         ("[1]", "must be an object"),
         ('{"op": "incr", "key": "k"}', "op = 'incr': must be one of put, delete, expire, persist"),
@@ -132,3 +133,17 @@ def test_the_format_comes_from_the_option_or_the_file_name() -> None:
     assert detect_format("x.jsonl", None) is BatchFormat.JSON
     assert detect_format("-", None) is BatchFormat.JSON
     assert detect_format("x.csv", BatchFormat.JSON) is BatchFormat.JSON
+
+
+def test_parsing_stops_at_an_overlong_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batch_file, "_LINE_CHARACTERS_MAX", 40)
+    line = '{"key": "k", "value": "v"}'
+    assert json_entries(line, "x" * 41, line) == [
+        BatchEntry(1, BatchOp.PUT, b"k", b"v"),
+        ParseError(2, "has more than 40 characters; later lines were not read"),
+    ]
+
+
+def test_a_header_that_is_not_valid_csv_is_a_usage_error() -> None:
+    with pytest.raises(UsageError, match="line 1: invalid CSV"):
+        csv_entries('"key"x,value\n')
