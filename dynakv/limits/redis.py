@@ -117,8 +117,10 @@ SCRIPT_MESSAGE_BYTES_MAX: Final = REQUEST_BYTES_MAX + (1 << 20)
 # Worker processes of one node, each of which runs one script at a time.
 SCRIPT_WORKERS_MAX: Final = 4
 
-# Scripts that run or wait on one node.
+# Scripts that run or wait on one node, and the total size of their requests. The memory budget does
+# not bound that size, because a script keeps waiting after its connection is lost.
 PENDING_SCRIPTS_MAX: Final = 4_096
+PENDING_SCRIPTS_BYTES_MAX: Final = 128 << 20
 
 # Time until a script starts its last commit. It includes waiting and all attempts.
 SCRIPT_TIMEOUT_MS: Final = 10_000

@@ -106,7 +106,9 @@ class OptimisticTransaction:
         for key in read_keys:
             if (check := self._unused_checks.pop(key, None)) is not None:
                 self._checks.append(check)
-        outcome = apply(RaftCommand(self._now_ms << 16, 0, operations), 0, self._rows, None)
+        # Without previous records, a blind write counts even if the private copy lacks its key.
+        command = RaftCommand(self._now_ms << 16, 0, operations, return_previous=plan.previous)
+        outcome = apply(command, 0, self._rows, None)
         ttls_ms = {operation.key: getattr(operation, "ttl_ms", 0) for operation in operations}
         for key, row in outcome.writes.items():
             self._unused_checks.pop(key, None)

@@ -13,6 +13,7 @@ in its own transaction. A hot key thus needs one read and one commit for many sc
 """
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
@@ -32,6 +33,7 @@ from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import CommandError, integer, parse_integer, printable
 from dynakv.core.statemachine.commands import Operation
 from dynakv.faults import log_fault
+from dynakv.node.request.batch_validation import batches_bytes
 
 _EVAL_COMMANDS: Final = ("EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO")
 # The commands without keys that a script may call.
@@ -113,8 +115,8 @@ def _build_request(
 def eval_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle EVAL, EVALSHA, EVAL_RO and EVALSHA_RO."""
     atomic.check_raft(conn, batches, "a script")
-    run = _ScriptRun(conn, batches, [parse_call(conn, request)], (), b"".join)
-    _start(conn, slot, run.run)
+    call = parse_call(conn, request)
+    _start(conn, slot, _ScriptRun(conn, batches, [call], (), b"".join).run, _size_bytes(call))
 
 
 def run_transaction(
@@ -128,11 +130,22 @@ def run_transaction(
 
     `watched` holds the conditional reads of the watched keys.
     """
-    _start(conn, slot, _ScriptRun(conn, batches, steps, watched, replies.array).run)
+    run = _ScriptRun(conn, batches, steps, watched, replies.array)
+    _start(conn, slot, run.run, batches_bytes([tuple(watched)]) + sum(map(_size_bytes, steps)))
 
 
-def _start(conn: ClientState, slot: ReplySlot, run: Callable[[], Awaitable[bytes]]) -> None:
-    """Run a command in a task, and reply with its result or its error."""
+def _size_bytes(step: CommandPlan | ScriptCall) -> int:
+    """Estimate the memory that a script or a queued command holds while it waits."""
+    if isinstance(step, CommandPlan):
+        return batches_bytes([tuple(step.operations)])
+    request = step.request
+    return sum(map(sys.getsizeof, (request.source, *request.keys, *request.arguments)))
+
+
+def _start(
+    conn: ClientState, slot: ReplySlot, run: Callable[[], Awaitable[bytes]], size_bytes: int
+) -> None:
+    """Run a command of this size in a task, and reply with its result or its error."""
 
     async def run_and_reply() -> None:
         try:
@@ -151,9 +164,8 @@ def _start(conn: ClientState, slot: ReplySlot, run: Callable[[], Awaitable[bytes
             return
         conn.set_reply(slot, reply)
 
-    if len(conn.server.scripts.tasks) >= limits.redis.PENDING_SCRIPTS_MAX:
+    if not conn.server.scripts.try_start(run_and_reply, size_bytes):
         raise replies.failure_error(OVERLOADED)
-    conn.server.scripts.start(run_and_reply())
 
 
 class _ScriptRun:
@@ -367,7 +379,7 @@ def _start_script(conn: ClientState, _: KeyspaceBatches, request: Request, slot:
     """Handle SCRIPT outside a Raft transaction, where LOAD can wait for a check of the syntax."""
     if request[1].upper() == b"LOAD":
         _parse_flags(_check_size(request[2]))
-        _start(conn, slot, partial(_load, conn, request[2]))
+        _start(conn, slot, partial(_load, conn, request[2]), len(request[2]))
     else:
         conn.set_reply(slot, script(conn, request))
 

@@ -7,7 +7,7 @@
 --
 -- Source: https://redis.io/docs/latest/develop/programmability/lua-api/ (as of Redis 7.0)
 
-local call_host, nesting_max = ...
+local call_host, nesting_max, random_seed = ...
 local concat, find, format, gsub, sub = table.concat, string.find, string.format, string.gsub, string.sub
 local floor = math.floor
 local OUT_OF_MEMORY = "not enough memory"
@@ -154,6 +154,8 @@ for name in string.gmatch([[
 end
 env._G = env
 string.dump = nil
+-- The C library keeps one generator for the whole process, which an earlier script may have seeded.
+math.randomseed(random_seed)
 
 -- The `unpack` of Lua 5.1 overflows an integer if the range is huge (CVE-2025-46817).
 function env.unpack(list, first, last)

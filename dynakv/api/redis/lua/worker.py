@@ -10,6 +10,7 @@ a busy worker whose node has died.
 
 import os
 import resource
+import secrets
 import signal
 import socket
 import sys
@@ -86,7 +87,8 @@ def _run(sandbox: bytes, request: RunRequest, call: Callable[..., bytes]) -> byt
 
     try:
         runtime = _create_runtime(request.memory_bytes_max)
-        run = runtime.execute(sandbox, call_host, limits.redis.SCRIPT_NESTING_MAX)
+        seed = secrets.randbits(31)
+        run = runtime.execute(sandbox, call_host, limits.redis.SCRIPT_NESTING_MAX, seed)
         keys, arguments = runtime.table_from(request.keys), runtime.table_from(request.arguments)
         reply: bytes | None = run(
             request.source, request.sha, keys, arguments, request.null, request.compile_only

@@ -355,3 +355,34 @@ def test_redis_py_locks_and_transactions_work() -> None:
         assert await client.mget("{n}a", "{n}b") == [b"4", b"4"]
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("keys", [[], ["k"]])
+def test_a_set_with_a_past_expiry_deletes_the_key(server: ScriptServer, keys: list[str]) -> None:
+    server.client.call("SET", "k", 1)
+    server.client.call("EVAL", "redis.call('SET', 'k', 2, 'PXAT', 1)", len(keys), *keys)
+    assert server.client.call("GET", "k") is None
+
+
+def test_the_total_size_of_waiting_scripts_is_bounded(
+    patient_server: ScriptServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.redis, "PENDING_SCRIPTS_BYTES_MAX", 15_000)
+    server, release = patient_server, asyncio.Event()
+    request = ("EVAL", "return 1", 1, "n", "x" * 10_000)
+
+    async def hold_lock() -> None:
+        async with server.scripts.locks.hold("default", [b"n"]):
+            await release.wait()
+
+    asyncio.run_coroutine_threadsafe(hold_lock(), server.loop)
+    server.client.call("PING")
+    server.connect().send(*request)
+    while not server.scripts.tasks:
+        server.client.call("PING")
+    reply = server.client.call("EVAL", "return 1", 0, "x" * 10_000)
+    server.loop.call_soon_threadsafe(release.set)
+    assert str(reply).startswith("OVERLOADED")
+    while server.scripts.tasks:
+        server.client.call("PING")
+    assert server.client.call(*request) == 1

@@ -157,3 +157,11 @@ def test_a_full_cache_evicts_the_least_recently_used_script() -> None:
     cache.get(b"a")
     cache.add(b"c", source)
     assert [cache.get(sha) is not None for sha in (b"a", b"b", b"c")] == [True, False, True]
+
+
+def test_a_script_cannot_choose_the_random_numbers_of_the_next_one(server: ScriptServer) -> None:
+    numbers = set()
+    for _ in range(3):
+        server.client.call("EVAL", "math.randomseed(7)", 0)
+        numbers.add(server.client.call("EVAL", "return math.random(1e9)", 0))
+    assert len(numbers) > 1
