@@ -114,9 +114,10 @@ class NodeReport(Struct, frozen=True):
             )
         if self.downtime_ms is not None and self.downtime_ms_max:
             downtime = format_duration(self.downtime_ms)
-            downtime_max = format_duration(self.downtime_ms_max)
+            downtime_max = format_duration(self.downtime_ms_max).removesuffix("00h")
             notes.append(
-                f"has been down for {downtime}; after {downtime_max} it must rebuild its data"
+                f"has been down for {downtime}; if it stays down for more than {downtime_max},"
+                " it must rebuild its data"
             )
         if self.tree_drifts:
             notes.append(
@@ -130,8 +131,10 @@ class NodeReport(Struct, frozen=True):
                 " so they were never acknowledged or other replicas lost them"
             )
         if self.gossip:
-            states = ", ".join(f"{state} on {node}" for node, state in self.gossip.items())
-            notes.append(f"has the gossip state {states}")
+            states = ", ".join(
+                f"{state} according to {node}" for node, state in self.gossip.items()
+            )
+            notes.append(f"is {states} (gossip)")
         if self.state == "down" and self.stats is not None:
             notes.append(describe_stats(self.stats))
         if self.gc_waits_for:

@@ -145,7 +145,9 @@ def test_a_down_node_is_shown_with_its_downtime_and_the_maximum() -> None:
     result = status_with(
         n1=NodeReply(state(3, "n1"), n1, 1.0), n2=NodeReply(state(3, "n2"), n2, 1.0), n3=TIMED_OUT
     )
-    note = "- n3 has been down for 1m00s; after 10d00h it must rebuild its data"
+    note = (
+        "- n3 has been down for 1m00s; if it stays down for more than 10d, it must rebuild its data"
+    )
     assert format_table(result, color=False).endswith(note)
 
 
@@ -155,7 +157,7 @@ def test_a_gossip_state_other_than_alive_is_a_note() -> None:
     result = status_with(
         n1=NodeReply(first, status("n1"), 1.0), n2=NodeReply(second, status("n2"), 1.0)
     )
-    assert result.nodes[2].notes == ["has the gossip state suspect on n1, alive on n2"]
+    assert result.nodes[2].notes == ["is suspect according to n1, alive according to n2 (gossip)"]
     assert result.nodes[0].notes == []
 
 

@@ -59,6 +59,14 @@ _LINE = re.compile(r"^(?! )", re.MULTILINE)  # An indented line continues the li
 # click, so the class is found through a name that all versions export.
 _ParserError = cast(type[Exception], typer.BadParameter.__base__)
 
+# The commands that users most often give to the wrong program, by the program that has them.
+COMMON_COMMANDS: Final = {
+    "dynakv": ("start", "demo"),
+    "dynakv-cli": ("put", "set", "get", "delete", "del", "list", "count", "export", "import"),
+    "dynakv-admin": ("status", "ring", "keyspace"),
+}
+_UNKNOWN_COMMAND: Final = re.compile(r"No such command '(\w+)'\.")
+
 
 def create_app(
     name: str,
@@ -228,8 +236,19 @@ def _report_parser_error(name: str, error: Exception) -> int:
         print_stderr(message)
     else:
         command = context.command_path if context is not None else name
+        if command == name:
+            message = _suggest_other_program(message)
         print_stderr(f"{command}: {' '.join(message.split())} (see '{command} --help')")
     return EXIT_USAGE
+
+
+def _suggest_other_program(message: str) -> str:
+    """Name the right program if a parser error is about a command that another program has."""
+    if unknown := _UNKNOWN_COMMAND.match(message):
+        for program, commands in COMMON_COMMANDS.items():
+            if unknown[1] in commands:
+                return f"{unknown[0]} Did you mean '{program} {unknown[1]}'?"
+    return message
 
 
 def _print_version(requested: bool) -> None:

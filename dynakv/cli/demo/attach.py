@@ -200,7 +200,8 @@ def attach(base_port: int | None, persist: Path | None) -> int:
         for other in running.values():
             other.close()
     hello = session.hello
-    terminal.print_stderr(f"Attached to demo {name} (pid {hello.pid}, {', '.join(hello.nodes)})")
+    nodes = ", ".join(hello.nodes)
+    terminal.print_stderr(f"Attached to the demo with base port {name} (pid {hello.pid}, {nodes})")
     terminal.print_stderr(
         "Type 'help' for a list of commands. 'quit' detaches and leaves the demo running."
     )
@@ -220,7 +221,8 @@ def _select_demo(
         plan = cluster.load_plan(persist) if (persist / cluster.PLAN_FILE).exists() else None
         if plan is None:
             raise UsageError(
-                f"{persist} is not the directory of a demo: it has no {cluster.PLAN_FILE}"
+                f"{persist} is not the directory of a demo: it has no {cluster.PLAN_FILE}. "
+                "To select a demo that was started without --persist, use --base-port"
             )
         wanted = plan.name
     if not running:

@@ -29,6 +29,7 @@ from dynakv.cli.kv.options import (
     OutputFormat,
     PageTimeout,
     Prefix,
+    PrefixOption,
     Raw,
     Replicas,
     Start,
@@ -284,6 +285,7 @@ def show_ttl(
 def list_keys(
     prefix: Prefix = "",
     *,
+    prefix_option: PrefixOption = "",
     start: Start = "",
     end: End = "",
     limit: Annotated[
@@ -302,7 +304,7 @@ def list_keys(
 
     The listing is not a snapshot. The JSON output has one line per key.
     """
-    keys = parse_range(prefix, start, end)
+    keys = parse_range(prefix, start, end, prefix_option)
     keys_max = None if limit is None else formats.parse_count(limit, "--limit")
     page_keys = min(keys_max or limits.api.LIST_KEYS_MAX, limits.api.LIST_KEYS_MAX)
     formatter = output.ListFormatter(output_format, keys_only=keys_only)
@@ -316,6 +318,7 @@ def list_keys(
 def count(
     prefix: Prefix = "",
     *,
+    prefix_option: PrefixOption = "",
     start: Start = "",
     end: End = "",
     output_format: OutputOption = Output.TABLE,
@@ -327,7 +330,7 @@ def count(
 
     The nodes count the keys without sending them. The count is not a snapshot.
     """
-    keys = parse_range(prefix, start, end)
+    keys = parse_range(prefix, start, end, prefix_option)
     with open_client(endpoints, keyspace, timeout, None, listing.TIMEOUT_MS) as client:
         total = client.count(**keys)
     output.print_result(output_format, str(total), count=total)
@@ -339,9 +342,7 @@ def export(
         str, typer.Argument(metavar="[FILE]", help="The file to create, or - for stdout.")
     ] = "-",
     *,
-    prefix: Annotated[
-        str, typer.Option("--prefix", metavar="PREFIX", help="Only keys with this prefix.")
-    ] = "",
+    prefix: PrefixOption = "",
     start: Start = "",
     end: End = "",
     overwrite: Annotated[

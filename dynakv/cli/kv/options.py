@@ -62,6 +62,9 @@ PageTimeout = Annotated[
     ),
 ]
 Prefix = Annotated[str, typer.Argument(metavar="[PREFIX]", help="Only keys with this prefix.")]
+PrefixOption = Annotated[
+    str, typer.Option("--prefix", metavar="PREFIX", help="Only keys with this prefix.")
+]
 Start = Annotated[str, typer.Option("--start", metavar="KEY", help="Start at this key.")]
 End = Annotated[str, typer.Option("--end", metavar="KEY", help="Stop before this key.")]
 Ttl = Annotated[
@@ -166,8 +169,11 @@ def check_replicas(flag: str, replicas: int | None, level: ConsistencyLevel | No
         raise UsageError(f"{flag} and --level exclude each other")
 
 
-def parse_range(prefix: str, start: str = "", end: str = "") -> KeyRange:
-    """Parse PREFIX, `--start` and `--end`. Raise UsageError if they exclude each other."""
+def parse_range(prefix: str, start: str = "", end: str = "", prefix_option: str = "") -> KeyRange:
+    """Parse PREFIX, `--start`, `--end` and `--prefix`. Raise UsageError if they conflict."""
+    if prefix and prefix_option:
+        raise UsageError("PREFIX and --prefix mean the same; give only one of them")
+    prefix = prefix or prefix_option
     if prefix and (start or end):
         raise UsageError("PREFIX excludes --start and --end")
     common, first, last = (os.fsencode(key) or None for key in (prefix, start, end))

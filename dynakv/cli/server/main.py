@@ -24,7 +24,10 @@ from dynakv.cli.server.encryption import MasterKeyFile, load_master_keys
 from dynakv.errors import EXIT_SOFTWARE, OperatorNeededError, UsageError
 
 app = terminal.create_app(
-    "dynakv", "DynaKV: a replicated key-value store with leaderless and Raft keyspaces."
+    "dynakv",
+    "DynaKV: a replicated key-value store with leaderless and Raft keyspaces.\n\n"
+    "This program runs nodes. Start with 'dynakv demo'. Use dynakv-cli to read and write keys, "
+    "and dynakv-admin to inspect and manage a cluster.",
 )
 config_app = typer.Typer(help="Check or show a configuration.", no_args_is_help=True)
 app.add_typer(config_app, name="config")
@@ -349,8 +352,9 @@ def salvage(
     ],
     master_key_file: MasterKeyFile = None,
 ) -> None:
-    """Replace a stopped node's corrupt database with a copy of everything that still verifies.
+    """Salvage the intact data of a corrupt database.
 
+    This replaces a stopped node's database with a copy of everything in it that still verifies.
     A node normally does this by itself, and names this command when it does not. After the next
     start, the node repairs the damaged shard groups from other replicas and then deletes the
     damaged files.
@@ -371,7 +375,9 @@ def reset_admin(
     ],
     master_key_file: MasterKeyFile = None,
 ) -> None:
-    """Give the user `admin` a new password and the role `admin`, and create the user if needed.
+    """Reset the password of the user `admin`.
+
+    This also gives the user the role `admin`, and creates the user if it does not exist.
 
     Run this on any one member while it is stopped. The node commits the change for the whole
     cluster after its next start. All other users and roles are kept.

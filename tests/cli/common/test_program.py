@@ -10,6 +10,7 @@ import typer
 from dynakv.cli.admin.commands.main import app as admin
 from dynakv.cli.common import formats, terminal
 from dynakv.cli.kv.main import app as cli
+from dynakv.cli.server.main import app as server
 from tests.support.cli_store import FakeStore, serving
 
 
@@ -86,3 +87,15 @@ def test_the_timeout_comes_from_the_option_or_the_environment(
 def test_destructive_commands_need_yes(capsys: pytest.CaptureFixture[str], line: str) -> None:
     assert run(admin, line) == terminal.EXIT_USAGE
     assert "add --yes" in capsys.readouterr().err
+
+
+def test_a_command_of_another_program_names_that_program(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    apps = {"dynakv": server, "dynakv-cli": cli, "dynakv-admin": admin}
+    for program, commands in terminal.COMMON_COMMANDS.items():
+        group = typer.main.get_group(apps[program])
+        assert all(group.get_command(typer.Context(group), command) for command in commands)
+        for other in apps.keys() - {program}:
+            assert run(apps[other], commands[0]) == terminal.EXIT_USAGE
+            assert f"Did you mean '{program} {commands[0]}'?" in capsys.readouterr().err

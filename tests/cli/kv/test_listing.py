@@ -62,6 +62,15 @@ def test_prefix_start_and_end_reach_the_node(
     assert store.requests[-1].keyspace == "ks"
 
 
+def test_list_and_count_take_the_prefix_as_an_option_too(
+    store: FakeStore, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    assert raw_keys(capfdbinary, "--prefix", "user:3") == [b"user:3"]
+    assert terminal.exit_code("dynakv-cli", app, EXIT_CODES, ["count", "--prefix", "user:3"]) == 0
+    assert capfdbinary.readouterr().out == b"1\n"
+    assert run("user:", "--prefix", "user:3") == 64
+
+
 def test_count_prints_a_number_and_fetches_no_keys(
     store: FakeStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
