@@ -10,12 +10,16 @@ therefore never sees a result that was computed from an inconsistent view of the
 
 Scripts that wait for the same keys share a commit. The first one runs its *followers* after itself
 in its own transaction. A hot key thus needs one read and one commit for many scripts.
+
+A pipelined script can be a follower too. It stays in its connection's queue of waiting commands
+until a shared commit gives it a reply. Without such a reply, it later starts as any command does.
 """
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from dynakv import limits
@@ -28,7 +32,13 @@ from dynakv.api.redis.lua.pool import ScriptAbortedError
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.arguments import check_key
 from dynakv.api.redis.protocol.batching import OVERLOADED, KeyspaceBatches, ReplySlot
-from dynakv.api.redis.protocol.command import ClientState, Command, CommandKind, Support
+from dynakv.api.redis.protocol.command import (
+    ClientState,
+    Command,
+    CommandKind,
+    Support,
+    WaitingCommand,
+)
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import CommandError, integer, parse_integer, printable
 from dynakv.core.statemachine.commands import Operation
@@ -116,7 +126,7 @@ def eval_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
     """Handle EVAL, EVALSHA, EVAL_RO and EVALSHA_RO."""
     atomic.check_raft(conn, batches, "a script")
     call = parse_call(conn, request)
-    _start(conn, slot, _ScriptRun(conn, batches, [call], (), b"".join).run, _size_bytes(call))
+    _start(conn, slot, _ScriptRun(conn, batches, slot, [call], (), b"".join).run, _size_bytes(call))
 
 
 def run_transaction(
@@ -130,7 +140,7 @@ def run_transaction(
 
     `watched` holds the conditional reads of the watched keys.
     """
-    run = _ScriptRun(conn, batches, steps, watched, replies.array)
+    run = _ScriptRun(conn, batches, slot, steps, watched, replies.array)
     _start(conn, slot, run.run, batches_bytes([tuple(watched)]) + sum(map(_size_bytes, steps)))
 
 
@@ -175,12 +185,14 @@ class _ScriptRun:
         self,
         conn: ClientState,
         batches: KeyspaceBatches,
+        slot: ReplySlot,
         steps: Sequence[CommandPlan | ScriptCall],
         watched: Sequence[Operation],
         join_replies: Callable[[list[bytes]], bytes],
     ) -> None:
         self._conn = conn
         self._batches = batches
+        self._slot = slot
         self._steps = steps
         self._watched = watched
         self._join_replies = join_replies
@@ -223,7 +235,12 @@ class _ScriptRun:
     async def _attempt(self, deadline: float) -> bytes | None:
         """Run all steps and commit them. Return the reply, or None if they must run again."""
         # The followers are chosen before the read, which must not be older than their requests.
-        candidates = self._find_followers()
+        waiting = self._find_followers()
+        pipelined = [run.find_pipelined_followers() for run in (self, *waiting)]
+        # Every script comes after the scripts that it waits for, so any prefix can be committed.
+        candidates = list(
+            islice(chain(waiting, *pipelined), limits.redis.SHARED_COMMIT_SCRIPTS_MAX - 1)
+        )
         followers: dict[_ScriptRun, bytes] | None = {}
         transaction = OptimisticTransaction(self._conn, self._batches, self._watched)
         try:
@@ -235,7 +252,7 @@ class _ScriptRun:
             except ScriptAbortedError as error:
                 transaction.discard_writes()
                 reply = replies.error(str(error))
-            if followers is None or not followers.keys() <= set(self._find_followers()):
+            if followers is None or not followers.keys() & waiting <= set(self._find_followers()):
                 return None
             result = await _commit(transaction, followers)
         finally:
@@ -250,6 +267,22 @@ class _ScriptRun:
             return []
         waiting = self._conn.server.scripts.waiting.first(self._queue_id)
         return [run for run in waiting if run.can_follow]
+
+    def find_pipelined_followers(self) -> Iterator["_ScriptRun"]:
+        """Yield the scripts with the same keys that directly follow this one on its connection."""
+        if not self._may_share:
+            return
+        for waiting in self._conn.successors(self._slot):
+            is_script = waiting.command.name in _EVAL_COMMANDS
+            if not (is_script and waiting.may_share_commit and waiting.batches is self._batches):
+                return
+            if list(waiting.command.keys(waiting.request)) != self._keys:
+                return
+            try:
+                call = parse_call(self._conn, waiting.request)
+            except CommandError:
+                return  # The command reports this error when it starts.
+            yield _PipelinedRun(self._conn, waiting, call)
 
     async def _run_followers(
         self, transaction: OptimisticTransaction, candidates: list["_ScriptRun"]
@@ -268,7 +301,8 @@ class _ScriptRun:
             try:
                 followers[run] = await run._run_steps(transaction)  # noqa: SLF001
             except (CommandError, ScriptAbortedError):
-                self._may_share = run._may_share = False  # noqa: SLF001
+                self.stop_sharing()
+                run.stop_sharing()
                 return None
         return followers
 
@@ -276,6 +310,10 @@ class _ScriptRun:
     def can_follow(self) -> bool:
         """True if this waiting script has not timed out and is not part of another commit."""
         return self._may_share and self._shared_reply is None and not self._lock_timeout.expired()
+
+    def stop_sharing(self) -> None:
+        """Make this script run alone from now on."""
+        self._may_share = False
 
     def begin_shared_commit(self) -> None:
         """Stop this follower's timeout, because its writes may be applied from now on."""
@@ -334,6 +372,26 @@ class _ScriptRun:
         if login is not None and (denial := login.check(command, request, self._batches.keyspace)):
             raise replies.failure_error(denial)
         return command
+
+
+class _PipelinedRun(_ScriptRun):
+    """A follower that has not started, because it waits for an earlier script of its connection."""
+
+    def __init__(self, conn: ClientState, waiting: WaitingCommand, call: ScriptCall) -> None:
+        super().__init__(conn, waiting.batches, waiting.slot, [call], (), b"".join)
+        self._waiting = waiting
+
+    def stop_sharing(self) -> None:
+        """Keep this script out of the commits of the earlier scripts of its connection."""
+        self._waiting.may_share_commit = False
+
+    def begin_shared_commit(self) -> None:
+        """Do nothing, because the timeout of this script has not started."""
+
+    def end_shared_commit(self, reply: bytes | None) -> None:
+        """Reply to the command, or leave it waiting if nothing was done."""
+        if reply is not None:
+            self._conn.set_reply(self._slot, reply)
 
 
 async def _commit(

@@ -8,11 +8,13 @@ Handlers see their connection as a `ClientState` and the server as a `ServerStat
 protocols, so that this module does not have to import the classes that implement them.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from random import Random
 from typing import Final, Protocol
+
+from msgspec import Struct
 
 from dynakv import limits
 from dynakv.api.redis.lua.runtime import ScriptRuntime
@@ -169,6 +171,18 @@ def unknown_command(request: Request) -> CommandError:
     return CommandError(f"ERR unknown command '{name}', with args beginning with: {quoted}")
 
 
+class WaitingCommand(Struct):
+    """A command that waits until the earlier commands on its keys (`blockers`) are answered."""
+
+    command: Command
+    batches: KeyspaceBatches
+    request: Request
+    slot: ReplySlot
+    blockers: list[ReplySlot]
+    size_bytes: int = 0  # memory in use; `WaitingCommands.add` adds the size of the arguments
+    may_share_commit: bool = True  # False for a script that has failed in a shared commit
+
+
 class QueuedCommands:
     """The commands that a client has queued since MULTI, which EXEC will run."""
 
@@ -300,6 +314,9 @@ class ClientState(Protocol):
 
     def run_keyed(self, command: Command, request: Request, queued_bytes: int = 0) -> None:
         """Run a command once the earlier commands that conflict with it on a key are answered."""
+
+    def successors(self, slot: ReplySlot) -> Iterator[WaitingCommand]:
+        """Yield a command that waits only for `slot`, one that waits only for that, and so on."""
 
     def run_next(self, requests: list[Request]) -> None:
         """Run these requests before any others that have not been started yet."""

@@ -37,6 +37,7 @@ from dynakv.api.redis.protocol.command import (
     CommandKind,
     QueuedCommands,
     ServerState,
+    WaitingCommand,
     WatchedKeys,
     unknown_command,
     wrong_arity,
@@ -48,7 +49,7 @@ from dynakv.api.redis.protocol.memory import (
     RequestMemory,
     requests_bytes,
 )
-from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
+from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommands
 from dynakv.api.redis.protocol.parser import REJECTED, Request, RequestReader
 from dynakv.api.redis.protocol.replies import CommandError
 from dynakv.core.address import format_address
@@ -565,6 +566,10 @@ class Connection(asyncio.Protocol):
         self._backlog.clear()
         self._final_error = b""  # ignore a protocol error in the input after QUIT
         self.close_after_replies()
+
+    def successors(self, slot: ReplySlot) -> Iterator[WaitingCommand]:
+        """Yield a command that waits only for `slot`, one that waits only for that, and so on."""
+        return self._waiting.successors(slot)
 
     def run_next(self, requests: list[Request]) -> None:
         """Run these requests before any others that have not been started yet."""

@@ -6,15 +6,12 @@ holds a command until all its blockers have been answered. `connection.py` uses 
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from sys import getsizeof
 
-from msgspec import Struct
-
 from dynakv import limits
-from dynakv.api.redis.protocol.batching import Batch, KeyspaceBatches, ReplySlot
-from dynakv.api.redis.protocol.command import Command
-from dynakv.api.redis.protocol.parser import Request
+from dynakv.api.redis.protocol.batching import Batch, ReplySlot
+from dynakv.api.redis.protocol.command import WaitingCommand
 
 # `KeyOrder.prune` removes the answered commands when it tracks more entries than this.
 _TRACKED_MAX = 4 * limits.redis.UNANSWERED_MAX
@@ -115,17 +112,6 @@ class KeyOrder:
         return len(self._writes) + len(self._reads) + self._earlier_count
 
 
-class WaitingCommand(Struct):
-    """A command that waits until the earlier commands on its keys (`blockers`) are answered."""
-
-    command: Command
-    batches: KeyspaceBatches
-    request: Request
-    slot: ReplySlot
-    blockers: list[ReplySlot]
-    size_bytes: int = 0  # memory in use; `WaitingCommands.add` adds the size of the arguments
-
-
 class WaitingCommands:
     """The commands of one connection that wait for earlier ones on the same keys, in order.
 
@@ -153,8 +139,20 @@ class WaitingCommands:
         self._bytes += command.size_bytes
         return self._bytes < limits.redis.WAITING_BYTES_MAX
 
+    def successors(self, slot: ReplySlot) -> Iterator[WaitingCommand]:
+        """Yield a command that waits only for `slot`, one that waits only for that, and so on."""
+        for command in self._commands:
+            blockers = [blocker for blocker in command.blockers if blocker.reply is None]
+            if len(blockers) == 1 and blockers[0] is slot:
+                yield command
+                slot = command.slot
+
     def take_ready(self) -> list[WaitingCommand]:
-        """Remove and return the commands that no longer wait for any earlier command."""
+        """Remove the commands that no longer wait for any earlier command.
+
+        Return those that still have to run. A script already has its reply if it has shared the
+        commit of an earlier script.
+        """
         ready: list[WaitingCommand] = []
         waiting: list[WaitingCommand] = []
         for command in self._commands:
@@ -165,7 +163,7 @@ class WaitingCommands:
                 ready.append(command)
                 self._bytes -= command.size_bytes
         self._commands = waiting
-        return ready
+        return [command for command in ready if command.slot.reply is None]
 
     def clear(self) -> None:
         """Discard all waiting commands."""

@@ -291,6 +291,46 @@ def test_an_aborted_script_does_not_affect_the_others_that_wait(
     assert results == [1, 2, 3]
 
 
+def test_pipelined_scripts_share_commits(
+    patient_server: ScriptServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.redis, "SHARED_COMMIT_SCRIPTS_MAX", 3)
+    patient_server.node.before_execute.append(ExecuteRequest("default", [(Put(b"n", b"10"),)]))
+    results = patient_server.client.pipeline(*[["EVAL", INCREMENT, 1, "n"]] * 5)
+    assert results == [11, 12, 13, 14, 15]
+    # The first of these commits has a conflict.
+    assert sum(isinstance(r, ExecuteRequest) for r in patient_server.node.requests) == 3
+    assert patient_server.client.call("GET", "n") == b"15"
+
+
+@pytest.mark.parametrize(
+    ("command", "reply", "later_replies"),
+    [
+        (["GET", "n"], "b'2'", [3, 4]),
+        (["SET", "n", 10], "b'OK'", [11, 12]),
+        (["EVAL_RO", "return redis.call('GET', KEYS[1])", 1, "n"], "b'2'", [3, 4]),
+        (["EVALSHA", "unknown", 1, "n"], "NOSCRIPT", [3, 4]),
+        (["EVAL", "redis.call('SET', KEYS[1], 9) string.rep('x', 2^28)", 1, "n"], "ERR", [3, 4]),
+    ],
+)
+def test_pipelined_scripts_keep_their_order_around_another_command(
+    patient_server: ScriptServer, command: list[object], reply: str, later_replies: list[int]
+) -> None:
+    increments = [["EVAL", INCREMENT, 1, "n"]] * 2
+    results = patient_server.client.pipeline(*increments, command, *increments)
+    assert str(results.pop(2)).startswith(reply)
+    assert results == [1, 2, *later_replies]
+
+
+def test_no_pipelined_script_runs_again_after_an_unknown_outcome(
+    patient_server: ScriptServer,
+) -> None:
+    patient_server.node.loses_results = True
+    for reply in patient_server.client.pipeline(*[["EVAL", INCREMENT, 1, "n"]] * 3):
+        assert reply.startswith("UNKNOWNOUTCOME")
+    assert patient_server.node.value(b"n") == b"3"
+
+
 def test_pipelined_commands_see_the_writes_of_a_script(server: ScriptServer) -> None:
     replies = server.client.pipeline(
         ["SET", "n", 1],

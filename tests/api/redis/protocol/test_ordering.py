@@ -6,7 +6,8 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.redis.protocol.batching import ReplySlot
-from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
+from dynakv.api.redis.protocol.command import WaitingCommand
+from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommands
 from dynakv.node.messages.client import PutRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
