@@ -121,6 +121,7 @@ class SimParams:
     raft_log_entries_kept: int = 1_024
     raft_log_bytes_max: int = 16 << 20
     raft_page_rows: int = 256
+    watch_share: float = 0.0  # operations on the keys that clients watch while they are absent
     # --- repair sessions, digest reads and edge-case scripts
     repair_page_rows: int = 1_024
     repair_duty_cycle_percent: int = 100
@@ -331,6 +332,7 @@ def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
         raft_log_entries_max=entries_max,
         raft_log_entries_kept=entries_max // choose(seed, "raft_log_entries_kept", (2, 4)),
         raft_log_bytes_max=choose(seed, "raft_log_bytes_max", (2_000, 16 << 20, 16 << 20)),
+        watch_share=choose(seed, "watch_share", (0.0, 0.0, 0.4)),
     )
 
 

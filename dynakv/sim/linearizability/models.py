@@ -90,6 +90,32 @@ def _cas_register(state: State, operation: Operation) -> State:
     return state if operation.ended is None else IMPOSSIBLE
 
 
+def _watched_key(state: State, operation: Operation) -> State:
+    """Apply an operation to a key that clients watch while it is absent.
+
+    The state is None if the key has a value. Otherwise it is the set of the IDs of the watches
+    since the key last had one. The value of a `watch` is its ID, and its result is true if the key
+    was absent. A `create` writes the key if it has been absent since the watch whose ID is its
+    value. It may always report a mismatch, because a watch can expire.
+    """
+    assert state is None or isinstance(state, frozenset)
+    match operation.f:
+        case "watch":
+            if operation.ended is not None and operation.result != (state is not None):
+                return IMPOSSIBLE
+            return None if state is None else state | {operation.value}
+        case "create":
+            if not operation.mismatch and state is not None and operation.value in state:
+                return None
+            return state if operation.mismatch or operation.ended is None else IMPOSSIBLE
+        case "write":
+            return None
+        case "delete":
+            return state or frozenset()
+        case other:
+            raise ValueError(f"a watched key has no operation {other!r}")
+
+
 def _append(state: State, operation: Operation) -> State:
     """Apply an append, read or write to a string. A missing value equals the empty string."""
     match operation.f:
@@ -151,4 +177,6 @@ CAS_REGISTER: Final = Model("cas-register", None, _cas_register)
 APPEND: Final = Model("append", None, _append)
 LIST_APPEND: Final = Model("list-append", None, _list_append)
 COUNTER: Final = Model("counter", None, _counter)
+WATCHED_KEY: Final = Model("watched-key", frozenset(), _watched_key)
+# The models for histories in files, which cannot express the result of a watch.
 MODELS: Final = {m.name: m for m in (REGISTER, CAS_REGISTER, APPEND, LIST_APPEND, COUNTER)}

@@ -29,12 +29,12 @@ from dynakv.sim.env.params import SimParams, random_stream
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS, SECOND
 from dynakv.sim.linearizability.checker import Outcome, check
-from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER, COUNTER
+from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER, COUNTER, WATCHED_KEY
 from dynakv.sim.scenarios.base import SimResult, Simulation, run_simulation
 from dynakv.sim.workloads.raft import Attempt, RaftWorkload, StaleRead
 from dynakv.sim.workloads.topology import RingOperator
 
-MODELS = {"r": CAS_REGISTER, "a": APPEND, "c": COUNTER}
+MODELS = {"r": CAS_REGISTER, "a": APPEND, "c": COUNTER, "w": WATCHED_KEY}
 ELECTION_TIMEOUTS = 10  # time to elect leaders after healing; a timeout is up to 20 ticks
 DRAIN_S = 8
 RECOVERY_S_MAX = 30

@@ -1,7 +1,8 @@
 """The clients of a Raft keyspace, which record a history for the linearizability checker.
 
 Each client runs one operation at a time. It reads, writes, deletes and compares-and-sets registers
-(keys that start with "r"), appends to strings ("a") and increments counters ("c"). Each key is used
+(keys that start with "r"), appends to strings ("a") and increments counters ("c"). It also watches
+keys ("w") and creates them if they are still absent, as a Redis transaction does. Each key is used
 for only a few seconds, which keeps the checker's search short. After an unknown outcome a client
 usually retries through a random node with the same request ID. All attempts together count as one
 operation in the history.
@@ -16,11 +17,13 @@ from dynakv.core.statemachine.commands import (
     ConditionFailed,
     Delete,
     IfAbsent,
+    IfStillAbsent,
     IfValue,
     Increment,
     Operation,
     Put,
     SessionExpired,
+    Watch,
 )
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import (
@@ -99,6 +102,7 @@ class Client:
         self._client = workload.random.getrandbits(63) | 1
         self._sequence = 0
         self._known: dict[str, object] = {}
+        self._watch: tuple[str, object, int] | None = None  # its key, its ID and its timestamp
 
     def start_operation(self) -> None:
         """Start a random operation, unless the workload has stopped."""
@@ -107,9 +111,13 @@ class Client:
             return
         random = workload.random
         kind = random.choice(("r", "r", "a", "c"))
+        if workload.params.watch_share and random.random() < workload.params.watch_share:
+            kind = "w"
         key = f"{kind}{workload.events.now_us // (KEY_SECONDS * SECOND)}-{random.randrange(2)}"
         key += "+" * (workload.unknowns.get(key, 0) // UNKNOWNS_MAX)
-        if random.random() < 0.4:
+        if kind == "w":
+            self._use_watched_key(key)
+        elif random.random() < 0.4:
             if random.random() < 0.2:
                 self._read_stale(key)
             else:
@@ -141,6 +149,20 @@ class Client:
             values: list[bytes | None] = [b"overwritten"] if choice > 0.9 else []
             values.append(value.encode())
             self._do(key, "write", value, PutMessage("default", [raw] * len(values), values))
+
+    def _use_watched_key(self, key: str) -> None:
+        """Write, delete or watch the key, or create the key that this client has watched before."""
+        choice = self._workload.random.random()
+        if choice < 0.15:
+            self._execute(key, "write", None, Put(key.encode(), b"written"))
+        elif choice < 0.5:
+            self._execute(key, "delete", None, Delete(key.encode()))
+        elif self._watch is None:
+            self._execute(key, "watch", self._workload.value(), Watch(key.encode()))
+        else:
+            (key, watch_id, time), self._watch = self._watch, None
+            put = Put(key.encode(), b"created", condition=IfStillAbsent(time))
+            self._execute(key, "create", watch_id, put)
 
     def _execute(self, key: str, f: str, value: object, operation: Operation) -> None:
         self._sequence += 1
@@ -242,11 +264,15 @@ class Client:
                     self._record_unknown(key, f, value, started_us)
                     return
                 mismatch = isinstance(one, ConditionFailed)
-                if not isinstance(one, Applied) and not (mismatch and f == "cas"):
+                if not isinstance(one, Applied) and not (mismatch and f in ("cas", "create")):
                     raise Violation(
                         "responses", f"{f} of key {key} had the unexpected result {one}"
                     )
                 result = one.number if isinstance(one, Applied) and f == "incr" else None
+                if isinstance(one, Applied) and f == "watch":
+                    result, self._watch = one.took_effect, (key, value, one.time)
+                if f == "create":
+                    workload.count("watches failed" if mismatch else "watches held")
                 if f in ("write", "cas") and not mismatch:
                     self._known[key] = value[1] if isinstance(value, tuple) else value
             case _:

@@ -1,7 +1,11 @@
 """Raft simulations violate no invariant, have enough load, and are deterministic."""
 
+from dataclasses import replace
+
 import pytest
 
+from dynakv.core.statemachine import apply
+from dynakv.core.statemachine.commands import IfAbsent, IfStillAbsent
 from dynakv.sim.__main__ import main
 from dynakv.sim.env.params import draw, draw_raft
 from dynakv.sim.scenarios.raft import simulate_raft
@@ -42,6 +46,23 @@ def test_checker_sees_elections_states_and_messages() -> None:
     assert result.counts["elections"] > 0
     assert result.counts["equal states"] > 100
     assert result.counts["messages checked"] > 100
+
+
+@pytest.mark.slow
+def test_checker_detects_a_watch_that_misses_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    params = replace(draw_raft(1, 2, 1), faults=(), watch_share=1.0)
+    result = simulate_raft(params)
+    assert result.violation == ""
+    assert result.counts["watches held"] > 0
+    assert result.counts["watches failed"] > 0
+
+    holds = apply._condition_holds
+    monkeypatch.setattr(
+        apply,
+        "_condition_holds",
+        lambda c, *rows: holds(IfAbsent() if isinstance(c, IfStillAbsent) else c, *rows),
+    )
+    assert "raft linearizability" in simulate_raft(params).violation
 
 
 @pytest.mark.slow
