@@ -296,7 +296,8 @@ def test_pipelined_scripts_share_commits(
 ) -> None:
     monkeypatch.setattr(limits.redis, "SHARED_COMMIT_SCRIPTS_MAX", 3)
     patient_server.node.before_execute.append(ExecuteRequest("default", [(Put(b"n", b"10"),)]))
-    results = patient_server.client.pipeline(*[["EVAL", INCREMENT, 1, "n"]] * 5)
+    # A connection that has had large replies would accept fewer commands at a time.
+    results = patient_server.connect().pipeline(*[["EVAL", INCREMENT, 1, "n"]] * 5)
     assert results == [11, 12, 13, 14, 15]
     # The first of these commits has a conflict.
     assert sum(isinstance(r, ExecuteRequest) for r in patient_server.node.requests) == 3
