@@ -14,13 +14,21 @@ import select
 import sys
 import threading
 from collections import deque
+from typing import Final, Literal
 
 import orjson
 import structlog
 
 from dynakv import limits
 
+LogLevel = Literal["info", "warning", "error"]
+
+_LEVEL_NUMBERS: Final = logging.getLevelNamesMapping()
+# These events are logged at every level, because scripts wait for them.
+_UNFILTERED_EVENTS: Final = ("ready", "config_reloaded", "config_reload_failed")
+
 log = structlog.get_logger()
+_node_logger = logging.getLogger("dynakv")  # It only stores the level of the node's own events.
 
 
 class QueuedStream(io.TextIOBase):
@@ -102,7 +110,14 @@ def dropped_log_lines() -> int:
     return sys.stderr.dropped_lines if isinstance(sys.stderr, QueuedStream) else 0
 
 
-def configure_logs() -> None:
+def set_log_level(level: LogLevel) -> None:
+    """Discard all further lines below `level`. Libraries never log below the level `warning`."""
+    number = _LEVEL_NUMBERS[level.upper()]
+    _node_logger.setLevel(number)
+    logging.getLogger().setLevel(max(number, logging.WARNING))
+
+
+def configure_logs(level: LogLevel = "info") -> None:
     """Send logs to stderr, as readable text on a terminal and as JSON lines otherwise.
 
     Warnings and errors from libraries such as gRPC and asyncio use the same format. `sys.stderr` is
@@ -127,7 +142,7 @@ def configure_logs() -> None:
         )
         renderers = [console]
     structlog.configure(
-        processors=[*shared, *renderers],
+        processors=[*shared, _filter_by_level, *renderers],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.WriteLoggerFactory(stderr),  # type: ignore[arg-type]
         cache_logger_on_first_use=True,
@@ -139,7 +154,19 @@ def configure_logs() -> None:
             processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderers],
         )
     )
-    logging.basicConfig(handlers=[handler], level=logging.WARNING, force=True)
+    logging.basicConfig(handlers=[handler], force=True)
+    set_log_level(level)
+
+
+def _filter_by_level(
+    logger: object, name: str, event: "structlog.typing.EventDict"
+) -> "structlog.typing.EventDict":
+    """Discard an event below the current level. structlog's own filter cannot change later."""
+    del logger, name
+    is_enabled = _node_logger.isEnabledFor(_LEVEL_NUMBERS[event["level"].upper()])
+    if not is_enabled and event.get("event") not in _UNFILTERED_EVENTS:
+        raise structlog.DropEvent
+    return event
 
 
 def _render_json(logger: object, name: str, event: "structlog.typing.EventDict") -> str:

@@ -3,7 +3,7 @@
 `run_node` tunes the interpreter, and `serve` assembles the store, the node, the driver, the peer
 transport and the listeners.
 
-With TLS, SIGHUP reloads the certificates. Otherwise it acts like SIGTERM. The first SIGTERM or
+SIGHUP reloads the log level and the certificates (`server/config/reload.py`). The first SIGTERM or
 SIGINT starts a graceful shutdown, as does the node's removal from the cluster or the discovery of a
 second process with the same node ID:
 
@@ -26,7 +26,7 @@ import secrets
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -53,6 +53,7 @@ from dynakv.server import encryption, join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.checks import find_unusable_advertised
 from dynakv.server.config.load import check_stored_mode, resume_at_stored_address
+from dynakv.server.config.reload import ConfigReloader
 from dynakv.server.config.schema import ServerConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.first_admin import AdminSetup, warn_if_users_exist
@@ -84,13 +85,14 @@ Listener = TypeVar("Listener")
 log = structlog.get_logger()
 
 
-def run_node(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
+def run_node(load_config: Callable[[], ServerConfig], *, until_stdin_closes: bool = False) -> int:
     """Tune the interpreter, run the node until it is asked to stop, and return exit code 0.
 
-    `serve` describes the arguments and the startup errors. A disk failure after startup ends the
-    process with exit code 70.
+    `serve` describes the arguments and the startup errors. An invalid configuration raises
+    `UsageError`. A disk failure after startup ends the process with exit code 70.
     """
-    configure_logs()
+    config = load_config()
+    configure_logs(config.log.level)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.collect()
     gc.freeze()  # Modules are never freed, so the collector does not need to scan them again.
@@ -98,7 +100,7 @@ def run_node(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.get_loop().set_exception_handler(handle_loop_exception)
         runner.get_loop().create_task(release_memory_periodically())  # The runner cancels it.
-        return runner.run(serve(config, until_stdin_closes=until_stdin_closes))
+        return runner.run(serve(config, load_config, until_stdin_closes=until_stdin_closes))
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -110,11 +112,17 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> int:
+async def serve(
+    config: ServerConfig,
+    load_config: Callable[[], ServerConfig],
+    *,
+    until_stdin_closes: bool = False,
+) -> int:
     """Run the node in the current event loop until it is asked to stop, and return 0.
 
     Args:
         config: The validated configuration.
+        load_config: Loads the configuration again after SIGHUP.
         until_stdin_closes: Also stop at the end of stdin. The demo uses this so that its nodes do
             not outlive it.
 
@@ -126,15 +134,13 @@ async def serve(config: ServerConfig, *, until_stdin_closes: bool = False) -> in
     _raise_file_limit()
     stop = asyncio.Event()
     _install_stop_handlers(stop, until_stdin_closes=until_stdin_closes)
+    reloader = ConfigReloader(config, load_config)
     tls = config.tls.load(config.node_id, config.cluster.name or "")
-    if tls is None:
-        return await _start_and_serve(config, stop, None)
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, tls.request_reload)
-    reloading = start_task(tls.watch())
-    try:
+    with ExitStack() as cleanup:
+        cleanup.callback(start_task(reloader.run(tls)).cancel)
+        if tls is not None:
+            cleanup.callback(start_task(tls.watch()).cancel)
         return await _start_and_serve(config, stop, tls)
-    finally:
-        reloading.cancel()
 
 
 async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeTls | None) -> int:
@@ -523,9 +529,6 @@ def _install_stop_handlers(stop: asyncio.Event, *, until_stdin_closes: bool) -> 
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, make_handler(number))
-    # nohup starts the process with SIGHUP ignored.
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
-        loop.add_signal_handler(signal.SIGHUP, make_handler(signal.SIGHUP))
     if until_stdin_closes:
         stdin = sys.stdin.fileno()
 

@@ -5,8 +5,8 @@ parent can stop all nodes in an orderly way.
 
 Children must also exit if the parent is killed. The stdin of each child is therefore a pipe, and
 the child stops when the pipe closes. A paused child cannot read the pipe, but its process group
-becomes orphaned, and POSIX then sends it SIGHUP and SIGCONT. This works only within the parent's
-session, so the children do not get sessions of their own.
+becomes orphaned, and POSIX then sends it SIGHUP and SIGCONT, after which it reads the end of the
+pipe. This works only within the parent's session, so the children do not get sessions of their own.
 """
 
 import asyncio

@@ -56,8 +56,11 @@ class RunningNode:
         return [orjson.loads(line)["event"] for line in lines if line.startswith("{")]
 
     def until_ready(self) -> "RunningNode":
+        return self.until_logged("ready")
+
+    def until_logged(self, event: str) -> "RunningNode":
         end = time.monotonic() + WITHIN_S
-        while "ready" not in self.events():
+        while event not in self.events():
             assert self.process.poll() is None, self.log.read_text()
             assert time.monotonic() < end, self.log.read_text()
             time.sleep(0.02)
@@ -141,7 +144,7 @@ async def try_put(connection: AdminConnection) -> object:
         return error
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains_the_node_and_a_restart_finds_its_data(
     tmp_path: Path, number: signal.Signals
 ) -> None:
@@ -152,6 +155,26 @@ def test_a_signal_drains_the_node_and_a_restart_finds_its_data(
         assert first.ended() == 0
         assert first.events()[-2:] == ["draining", "stopped"]
     assert not (tmp_path / "n1" / "dynakv.db-wal").exists()
+
+
+def test_sighup_reloads_the_log_level_and_an_invalid_file_changes_nothing(tmp_path: Path) -> None:
+    file = tmp_path / "dynakv.toml"
+    file.write_text("")
+
+    def reload(text: str, event: str) -> str:
+        file.write_text(text)
+        running.process.send_signal(signal.SIGHUP)
+        return running.until_logged(event).log.read_text()
+
+    with node(tmp_path / "n1", "--config", str(file)) as running:
+        running.until_ready()
+        output = reload("log.level = 'warning'\ngc.pause_ms = 7", "config_reloaded")
+        assert '"new_level":"warning","needs_restart":["gc"]' in output
+        assert "loud" in reload("log.level = 'loud'", "config_reload_failed")
+        assert cli(running.endpoint, "put", "k", "v").returncode == 0
+        running.process.terminate()
+        assert running.ended() == 0
+        assert "stopped" not in running.events()  # Its level is `info`.
 
 
 def test_a_pending_call_is_answered_before_a_draining_node_exits(tmp_path: Path) -> None:

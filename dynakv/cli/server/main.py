@@ -301,13 +301,13 @@ def start(
     The members are stored in the data directory, so the same command also restarts the node.
 
     Every flag can also be set in the configuration file or as an environment variable, such as
-    DYNAKV__NODE__ID.
+    DYNAKV__NODE__ID. SIGHUP reloads the log level and the certificates.
     """
     from dynakv.server.config.load import load
     from dynakv.server.process import run_node
 
-    loaded = load(config, _flags(ctx))
-    raise typer.Exit(run_node(loaded.config, until_stdin_closes=until_stdin_closes))
+    code = run_node(lambda: load(config, _flags(ctx)).config, until_stdin_closes=until_stdin_closes)
+    raise typer.Exit(code)
 
 
 @app.command()

@@ -247,6 +247,12 @@ class RepairSection(Section):
     ] = limits.defaults.SCRUB_INTERVAL_MS
 
 
+class LogSection(Section):
+    """The `[log]` table: the node's log on stderr. SIGHUP reloads it."""
+
+    level: Literal["info", "warning", "error"] = "info"
+
+
 class TracingSection(Section):
     """The `[tracing]` table: the export of traces to an OpenTelemetry collector."""
 
@@ -294,6 +300,7 @@ class ServerConfig(BaseSettings):
     hints: HintsSection = HintsSection()
     gc: GCSection = GCSection()
     repair: RepairSection = RepairSection()
+    log: LogSection = LogSection()
     tracing: TracingSection = TracingSection()
     keyspaces: Annotated[
         tuple[KeyspaceEntry, ...], NoDecode, BeforeValidator(validators.parse_json_list)
