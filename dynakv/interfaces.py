@@ -120,8 +120,11 @@ class AccessControl(Protocol):
 
     def audit_denial(
         self, caller: Caller, operation: str, failure: Failure, keyspace: str | None = None
-    ) -> None:
-        """Audit a denial that did not come from `authorize`."""
+    ) -> Failure:
+        """Audit a denial that did not come from `authorize`, and return the failure for the client.
+
+        That failure is retryable if the node may have missed a new grant.
+        """
 
     def audit_change(
         self,

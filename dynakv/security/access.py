@@ -15,6 +15,7 @@ from dynakv.core.auth.model import AuthState, Identity, LoginMethod, Permission
 from dynakv.core.auth.rights import NO_USERS, NOT_LOGGED_IN, Policy, Rights
 from dynakv.core.auth.stats import AccessStats
 from dynakv.core.caller import Caller
+from dynakv.core.topology.failures import retryable_if_outdated
 from dynakv.errors import ErrorKind, Failure
 from dynakv.security import tokens
 from dynakv.security.audit import AuditEvent, AuditLog, AuditOptions
@@ -61,6 +62,8 @@ class AccessOptions(NamedTuple):
     audit: AuditOptions | None = None
     # Returns True while the node's wall clock appears to be wrong.
     is_clock_suspect: Callable[[], bool] = lambda: False
+    # Returns True while the node may have missed a change to the users or roles.
+    may_have_old_layout: Callable[[], bool] = lambda: False
 
 
 def _monotonic_ms() -> int:
@@ -88,6 +91,7 @@ class AccessService:
         """
         self._get_state = get_state
         self._is_clock_suspect = options.is_clock_suspect
+        self._may_have_old_layout = options.may_have_old_layout
         self._token_lifetime_ms = options.token_lifetime_ms
         self._monotonic_ms = monotonic_ms
         self._cached_policy = Policy(None)
@@ -195,7 +199,10 @@ class AccessService:
         if audit is not None:
             fields = {"method": method, "error": result.kind.value, "reason": result.reason}
             audit.record(AuditEvent.LOGIN_FAILED, caller, self._claimed_user(credentials), fields)
-        return result
+        if credentials is None or result.kind is not ErrorKind.UNAUTHENTICATED:
+            return result
+        # Only the response changes. The attempt has been throttled and audited like any other.
+        return retryable_if_outdated(result, is_outdated=self._may_have_old_layout())
 
     def _claimed_user(self, credentials: Credentials | None) -> str | None:
         """Return the name for a failed login. An unknown name may be a misplaced password."""
@@ -254,9 +261,7 @@ class AccessService:
             failure: Failure | None = rights
         else:
             failure = None if permission is None else rights.check(permission, keyspace, keys)
-        if failure is not None:
-            self.audit_denial(caller, operation, failure, keyspace)
-        return failure
+        return failure and self.audit_denial(caller, operation, failure, keyspace)
 
     def limit_change(self, caller: Caller, operation: str) -> Failure | None:
         """Count a permitted administrative change. Audit and return a failure if it is too many."""
@@ -281,8 +286,8 @@ class AccessService:
 
     def audit_denial(
         self, caller: Caller, operation: str, failure: Failure, keyspace: str | None = None
-    ) -> None:
-        """Count and audit a denial."""
+    ) -> Failure:
+        """Count and audit a denial, and return the failure for the client."""
         self._denials += 1
         fields = {
             "operation": operation[:_TEXT_MAX],
@@ -291,6 +296,9 @@ class AccessService:
             "reason": failure.reason[:_TEXT_MAX],
         }
         self._record(AuditEvent.DENIED, caller, fields)
+        if failure.kind is not ErrorKind.DENIED:
+            return failure
+        return retryable_if_outdated(failure, is_outdated=self._may_have_old_layout())
 
     def audit_change(
         self,

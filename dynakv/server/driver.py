@@ -235,9 +235,7 @@ class Driver:
 
     def may_have_old_layout(self) -> bool:
         """Return True if a newer layout exists, or the node has not reached a majority yet."""
-        ctx = self._node.context
-        is_behind = ctx.topology.newest_epoch > ctx.topology.layout.epoch
-        return is_behind or not ctx.clock.monitor.ever_in_sync
+        return self._node.context.may_have_old_layout()
 
     def former_clusters(self) -> Collection[int]:
         """Return the cluster's earlier IDs. A forced recovery from quorum loss changes the ID."""

@@ -50,9 +50,9 @@ def guard_request(
     keyspace = message.keyspace if isinstance(message, DataRequest) else None
     if isinstance(permit, Failure):
         # The API submits the calls of a combined request again, and each is then audited alone.
-        if not (caller.is_combined and permit.kind is ErrorKind.DENIED):
-            access.audit_denial(caller, _operation_of(message), permit, keyspace)
-        return permit
+        if caller.is_combined and permit.kind is ErrorKind.DENIED:
+            return permit
+        return access.audit_denial(caller, _operation_of(message), permit, keyspace)
     if not isinstance(message, DataRequest):
         if (failure := access.limit_change(caller, _operation_of(message))) is not None:
             return failure

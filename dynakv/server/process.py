@@ -375,7 +375,12 @@ def _start_access_control(
         keyspaces = frozenset(audit.keyspaces)
         audit_options = AuditOptions(audit.file, keyspaces, audit.file_bytes_max, audit.backups)
     options = AccessOptions(
-        auth.password_cost, auth.token_lifetime_ms, issuer, audit_options, driver.is_clock_suspect
+        auth.password_cost,
+        auth.token_lifetime_ms,
+        issuer,
+        audit_options,
+        driver.is_clock_suspect,
+        driver.may_have_old_layout,
     )
     driver.access = access = AccessService(config.node_id, lambda: driver.layout().auth, options)
     cleanup.callback(access.close)

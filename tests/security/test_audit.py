@@ -182,3 +182,24 @@ async def test_a_write_error_is_reported_and_the_log_continues(
     assert (logs[0]["event"], rig.access.stats().audit_failed) == ("audit_write_failed", 1)
     rig.access.audit_change(ANN, "second")
     assert rig.records()[-1]["operation"] == "second"
+
+
+@async_test
+async def test_a_node_with_an_old_layout_returns_retryable_errors_but_throttles_and_audits(
+    tmp_path: Path,
+) -> None:
+    rig = AccessRig(tmp_path, may_have_old_layout=lambda: True)
+    denial = rig.access.authorize(ANN, "put", Permission.WRITE, "default")
+    assert denial is not None
+    assert denial.kind is ErrorKind.UNAVAILABLE
+    anonymous = rig.access.authenticate_request(None, None, caller_at())
+    assert isinstance(anonymous, Failure)
+    assert anonymous.kind is ErrorKind.UNAUTHENTICATED  # No newer layout would accept it.
+    assert await rig.outcome(PasswordCredentials("new user", PASSWORD)) is ErrorKind.UNAVAILABLE
+    for guess in range(limits.security.USER_FAILURES_BURST):
+        credentials = PasswordCredentials("ann", b"guess %d" % guess)
+        assert await rig.outcome(credentials) is ErrorKind.UNAVAILABLE
+    assert await rig.outcome(PasswordCredentials("ann", PASSWORD)) is ErrorKind.EXHAUSTED
+    records = [(r["event"], r["user"], r.get("error")) for r in rig.records()]
+    assert ("denied", "ann", "denied") in records
+    assert ("login_failed", "ann", "unauthenticated") in records

@@ -28,10 +28,10 @@ from dynakv.api.grpc.handler import (
 )
 from dynakv.core.auth.model import Permission
 from dynakv.core.record import Record, is_expired
+from dynakv.core.topology.failures import retryable_if_outdated, unknown_keyspace
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     Keyspace,
-    Layout,
     Mode,
     group_shift,
     token_of,
@@ -155,7 +155,7 @@ class TaskMethods:
         """
         del context
         group = request.group if request.HasField("group") else None
-        keyspace_id = resolve_keyspace_id(self._node.layout(), request.keyspace, group)
+        keyspace_id = resolve_keyspace_id(self._node, request.keyspace, group)
         ids = self._admin.start_repair(keyspace_id, group)
         return tasks_pb2.StartRepairResponse(node_id=self._node.header().node_id, task_ids=ids)
 
@@ -175,7 +175,7 @@ class TaskMethods:
         The affected shard groups (token ranges) then serve reads again from the data that is left.
         """
         del context
-        keyspace_id = resolve_keyspace_id(self._node.layout(), request.keyspace, None)
+        keyspace_id = resolve_keyspace_id(self._node, request.keyspace, None)
         groups = self._admin.accept_data_loss(keyspace_id)
         raft_task_id = self._admin.accept_raft_data_loss(keyspace_id)
         node_id = self._node.header().node_id
@@ -184,18 +184,19 @@ class TaskMethods:
         )
 
 
-def resolve_keyspace_id(layout: Layout, name: str, group: int | None) -> int | None:
+def resolve_keyspace_id(node: NodeView, name: str, group: int | None) -> int | None:
     """Return the ID of the named keyspace, or None if the name is empty, which means all keyspaces.
 
     Raises:
         UsageError: The keyspace or the group does not exist, or a group is given without a
             keyspace.
+        RefusedError: The node does not know the keyspace, but its layout may be out of date.
     """
     if not name:
         if group is not None:
             raise UsageError(f"group {group} was given without a keyspace. Set `keyspace` too.")
         return None
-    keyspace = _find_keyspace(layout, name)
+    keyspace = _find_keyspace(node, name)
     if group is not None and group >= len(keyspace.placement):
         last = len(keyspace.placement) - 1
         raise UsageError(f"keyspace {name!r} has no group {group}. Its groups are 0 to {last}.")
@@ -274,13 +275,12 @@ class RaftMethods:
 
     def _raft_keyspace(self, name: str, group: int | None) -> int | None:
         layout = self._node.layout()
-        keyspace_id = resolve_keyspace_id(layout, name, group)
+        keyspace_id = resolve_keyspace_id(self._node, name, group)
         keyspace = layout.keyspace(name) if name else None
         if keyspace is not None and keyspace.settings.mode is not Mode.RAFT:
             mode = keyspace.settings.mode.value
-            raise UsageError(
-                f"keyspace {name!r} is in {mode} mode, and only Raft keyspaces have leaders"
-            )
+            reason = f"keyspace {name!r} is in {mode} mode, and only Raft keyspaces have leaders"
+            raise _for_client(self._node, Failure(ErrorKind.INVALID, reason)).to_exception()
         return keyspace_id
 
 
@@ -332,7 +332,7 @@ class StatusMethods:
         name, key = request.keyspace or DEFAULT_KEYSPACE, request.key
         if (failure := self._authorize_inspection(context, name, key)) is not None:
             return failure
-        keyspace = _find_keyspace(self._node.layout(), name)
+        keyspace = _find_keyspace(self._node, name)
         if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
             raise UsageError(
                 f"key has {len(key)} bytes, but must have 1 to {limits.api.KEY_BYTES_MAX} bytes"
@@ -368,7 +368,8 @@ class StatusMethods:
         if failure is not None:
             return failure
         if self._node.layout().keyspace(keyspace) is None:  # The usual error names all keyspaces.
-            return Failure(ErrorKind.INVALID, f"keyspace {keyspace!r} does not exist")
+            reason = f"keyspace {keyspace!r} does not exist"
+            return _for_client(self._node, Failure(ErrorKind.INVALID, reason))
         if keyspace in access.audited_keyspaces:
             access.audit_data(caller, operation, keyspace, [key])
         return None
@@ -403,11 +404,16 @@ class StatusMethods:
         return response
 
 
-def _find_keyspace(layout: Layout, name: str) -> Keyspace:
+def _for_client(node: NodeView, failure: Failure) -> Failure:
+    return retryable_if_outdated(failure, is_outdated=node.may_have_old_layout())
+
+
+def _find_keyspace(node: NodeView, name: str) -> Keyspace:
+    layout = node.layout()
     keyspace = layout.keyspace(name)
     if keyspace is None:
-        known = ", ".join(sorted(k.settings.name for k in layout.keyspaces))
-        raise UsageError(f"keyspace {name!r} does not exist; there are: {known}")
+        failure = unknown_keyspace(name, (k.settings.name for k in layout.keyspaces))
+        raise _for_client(node, failure).to_exception()
     return keyspace
 
 

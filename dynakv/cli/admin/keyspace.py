@@ -14,8 +14,9 @@ from dynakv.cli.common.connection import AdminConnection
 from dynakv.cli.common.tables import align_columns
 from dynakv.client import settings
 from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, decode_keyspace_list
+from dynakv.core.topology.failures import retryable_if_outdated, unknown_keyspace
 from dynakv.core.topology.layout import Mode
-from dynakv.errors import UnknownOutcomeError, UsageError
+from dynakv.errors import UnknownOutcomeError
 from dynakv.reports.keyspaces import build_keyspace_report
 from dynakv.v1 import keyspaces_pb2
 
@@ -117,12 +118,16 @@ def fetch_keyspaces(endpoints: str | None) -> KeyspaceList:
 
 
 def find_keyspace(listing: KeyspaceList, name: str) -> KeyspaceInfo:
-    """Return the keyspace with this name. Raise UsageError if it does not exist."""
+    """Return the keyspace with this name. Raise UsageError if it does not exist.
+
+    Raise RefusedError instead if the listing is from a node that has missed a newer layout.
+    """
     for keyspace in listing.keyspaces:
         if keyspace.name == name:
             return keyspace
-    names = ", ".join(keyspace.name for keyspace in listing.keyspaces)
-    raise UsageError(f"keyspace {name!r} does not exist; there are: {names}")
+    failure = unknown_keyspace(name, (keyspace.name for keyspace in listing.keyspaces))
+    is_outdated = listing.newest_epoch > listing.epoch
+    raise retryable_if_outdated(failure, is_outdated=is_outdated).to_exception()
 
 
 def format_table(listing: KeyspaceList) -> str:

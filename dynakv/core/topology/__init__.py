@@ -9,6 +9,7 @@ other modules compute new layouts:
   hashing in `ring.py` and the load targets in `shares.py`.
 * `transition.py` moves each shard group towards that layout, one replica at a time.
 * `meta_group.py` defines the Raft group that commits each new layout.
+* `failures.py` builds the errors that depend on how recent a node's layout is.
 * `validation.py` checks a layout that another process has sent.
 * `unsafe_recovery.py` builds a layout from the surviving nodes after a quorum is lost.
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.failures import unknown_keyspace
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     ConsistencyLevel,
@@ -83,8 +84,7 @@ def validate_keyspace_change(layout: Layout, change: KeyspaceChange) -> Failure 
     if isinstance(change, CreateKeyspace):
         return _validate_create(layout, change.settings)
     if layout.keyspace(change.keyspace) is None:
-        known = ", ".join(k.settings.name for k in layout.keyspaces)
-        return _invalid(f"keyspace {change.keyspace!r} does not exist; the keyspaces are: {known}")
+        return unknown_keyspace(change.keyspace, (k.settings.name for k in layout.keyspaces))
     if isinstance(change, AlterKeyspace):
         return _validate_alter(layout, change)
     if change.keyspace == DEFAULT_KEYSPACE:

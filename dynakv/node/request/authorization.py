@@ -33,6 +33,7 @@ from dynakv.core.statemachine.commands import (
     is_blind_write,
 )
 from dynakv.core.topology.changes import LayoutChange
+from dynakv.core.topology.failures import without_keyspace_names
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
@@ -55,7 +56,6 @@ from dynakv.node.messages.client import (
 # The inclusive start and the exclusive end of a range of keys. An end of None is unbounded.
 _Range = tuple[bytes, bytes | None]
 _NO_KEYS: Final = (b"\x00", b"\x00")
-_NO_SUCH_KEYSPACE: Final = " does not exist;"  # In errors, the names of all keyspaces follow this.
 
 
 class Permit(Struct, frozen=True):
@@ -99,12 +99,6 @@ def authorize_request(rights: Rights, request: ClientRequest, layout: Layout) ->
         case _:
             failure = _check_change(rights, request)
     return failure or Permit(request)
-
-
-def without_keyspace_names(failure: Failure) -> Failure:
-    """Return a failure without the list of keyspaces that the error for an unknown one has."""
-    subject, found, _ = failure.reason.partition(_NO_SUCH_KEYSPACE)
-    return Failure(failure.kind, f"{subject} does not exist") if found else failure
 
 
 def _check_change(rights: Rights, change: LayoutChange) -> Failure | None:

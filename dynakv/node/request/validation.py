@@ -6,6 +6,7 @@ and the limit.
 
 from dynakv import limits
 from dynakv.core.hlc import COUNTER_BITS, make_timestamp, wall_ms_of
+from dynakv.core.topology.failures import retryable_if_outdated, unknown_keyspace
 from dynakv.core.topology.layout import HOW_TO_GET_RAFT, Mode, NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
@@ -37,8 +38,10 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     placement = ctx.topology.by_name.get(request.keyspace)
     if placement is None:
         return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
-    failure = _check_mode(request, placement) or _check_node_state(ctx, request)
-    if failure is not None:
+    if (failure := _check_mode(request, placement)) is not None:
+        # The keyspace may have been dropped and created again in the other mode.
+        return retryable_if_outdated(failure, is_outdated=ctx.may_have_old_layout())
+    if (failure := _check_node_state(ctx, request)) is not None:
         return failure
     reason = check_timeout(request.timeout_ms)
     match request:
@@ -153,8 +156,7 @@ def _unknown_keyspace_failure(
             f"nothing was done: keyspace {name!r} is not known at node {node_id}, which has"
             " not reached a majority of the members since it started; try again",
         )
-    known = ", ".join(sorted(topology.by_name))
-    return _invalid(f"keyspace {name!r} does not exist; there are: {known}")
+    return unknown_keyspace(name, topology.by_name)
 
 
 def _check_keys(keys: list[bytes]) -> str | None:

@@ -80,6 +80,11 @@ class Context:
         self.read_budget = ReadBudget()
         self.metrics = Metrics()
 
+    def may_have_old_layout(self) -> bool:
+        """Return True if a newer layout exists, or the node has not reached a majority yet."""
+        is_behind = self.topology.newest_epoch > self.topology.layout.epoch
+        return is_behind or not self.clock.monitor.ever_in_sync
+
     def apply_layout(self, layout: Layout) -> None:
         """Switch all shared state to a newer layout of the cluster's members and keyspaces.
 

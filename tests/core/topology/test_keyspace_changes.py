@@ -102,7 +102,7 @@ INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
             LAYOUT,
             DropKeyspace("none"),
             INVALID,
-            "'none' does not exist; the keyspaces are: default, users",
+            "'none' does not exist; there are: default, users",
         ),
         (LAYOUT, DropKeyspace("default"), PRECONDITION, "'default' cannot be dropped, because"),
         (LAYOUT, AlterKeyspace("none"), INVALID, "'none' does not exist"),

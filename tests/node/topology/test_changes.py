@@ -292,6 +292,17 @@ def test_a_node_with_an_old_layout_reports_an_unknown_keyspace_as_unavailable() 
     )
 
 
+def test_a_node_with_an_old_layout_reports_the_wrong_mode_as_unavailable() -> None:
+    cluster = led_by_n1()
+    stale_read = GetRequest("default", [b"k"], max_age_ms=1_000)  # It needs a Raft keyspace.
+    cluster.hold_disk("n3")
+    cluster.submit(create(), "n1")
+    cluster.run()
+    assert failure_of(cluster.request(stale_read, "n3")).kind is ErrorKind.UNAVAILABLE
+    cluster.release_disk("n3")
+    assert failure_of(cluster.request(stale_read, "n3")).kind is ErrorKind.PRECONDITION
+
+
 def test_a_node_that_just_started_reports_an_unknown_keyspace_as_unavailable() -> None:
     cluster = led_by_n1()
     cluster.unreachable |= set(NODES)

@@ -119,13 +119,13 @@ def router(services: Services) -> APIRouter:
     @routes.get("/{keyspace}", response_model=model_of(KeyspaceReport))
     async def get_keyspace(request: Request, keyspace: str) -> Response:
         """Return the settings of a keyspace."""
-        return respond(_describe(find_keyspace(visible_keyspaces(node, request), keyspace)))
+        return respond(_describe(find_keyspace(node, visible_keyspaces(node, request), keyspace)))
 
     @routes.patch("/{keyspace}", response_model=changed)
     async def alter_keyspace(request: Request, keyspace: str, body: KeyspaceUpdate) -> Response:
         """Change a keyspace's default consistency level, default TTL or Redis database number."""
         authorize(node, request, Permission.ADMIN, keyspace)
-        find_keyspace(visible_keyspaces(node, request), keyspace)
+        find_keyspace(node, visible_keyspaces(node, request), keyspace)
         return respond(await submit_change(node, request, body.to_change(keyspace)))
 
     @routes.delete("/{keyspace}", response_model=changed)
@@ -140,7 +140,7 @@ def router(services: Services) -> APIRouter:
     ) -> Response:
         """Delete a keyspace and all of its data."""
         authorize(node, request, Permission.ADMIN, keyspace)
-        find_keyspace(visible_keyspaces(node, request), keyspace)
+        find_keyspace(node, visible_keyspaces(node, request), keyspace)
         change = DropKeyspace(keyspace, if_epoch, force=force)
         return respond(await submit_change(node, request, change))
 

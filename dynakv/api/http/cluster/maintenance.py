@@ -209,7 +209,7 @@ def _add_snapshot_routes(routes: APIRouter, members: Members) -> None:
 
 def _check_keyspace(node: NodeView, name: str | None) -> str:
     """Return the name of an existing keyspace, or "" for all. Raise `ProblemError` otherwise."""
-    return find_keyspace(node.layout().keyspaces, name).settings.name if name else ""
+    return find_keyspace(node, node.layout().keyspaces, name).settings.name if name else ""
 
 
 def _report(results: MemberResults, status: HTTPStatus = HTTPStatus.OK) -> Response:

@@ -128,7 +128,7 @@ def router(services: Services) -> APIRouter:
     async def get_ring(keyspace: str = DEFAULT_KEYSPACE) -> Response:
         """Show the members and the replicas of each shard group, as this node sees them."""
         state = await members.ring_state()
-        find_keyspace(node.layout().keyspaces, keyspace)
+        find_keyspace(node, node.layout().keyspaces, keyspace)
         return await respond_from_thread(lambda: build_report(state, keyspace, groups=True))
 
     @routes.post("/changes", response_model=changed)

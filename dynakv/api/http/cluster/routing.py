@@ -25,9 +25,10 @@ from dynakv.api.common.submit import change_layout
 from dynakv.api.http.problems import ProblemError
 from dynakv.core.auth.model import Permission
 from dynakv.core.topology.changes import LayoutChange
+from dynakv.core.topology.failures import retryable_if_outdated, unknown_keyspace
 from dynakv.core.topology.layout import Keyspace
 from dynakv.errors import ErrorKind, Failure
-from dynakv.interfaces import ClientHandler
+from dynakv.interfaces import ClientHandler, NodeView
 
 T = TypeVar("T")
 
@@ -118,13 +119,17 @@ def visible_keyspaces(node: ClientHandler, request: Request) -> Sequence[Keyspac
     return [keyspace for keyspace in keyspaces if rights.can_see(keyspace.settings.name)]
 
 
-def find_keyspace(keyspaces: Sequence[Keyspace], name: str) -> Keyspace:
-    """Return one of the keyspaces, or raise `ProblemError` with status 404."""
+def find_keyspace(node: NodeView, keyspaces: Sequence[Keyspace], name: str) -> Keyspace:
+    """Return one of the keyspaces, or raise `ProblemError` with status 404.
+
+    The status is 503 instead if the node's layout may be out of date.
+    """
     keyspace = next((k for k in keyspaces if k.settings.name == name), None)
     if keyspace is None:
-        known = ", ".join(k.settings.name for k in keyspaces)
-        reason = f"keyspace {name!r:.80} does not exist; there are: {known}"
-        raise invalid(reason, HTTPStatus.NOT_FOUND)
+        failure = unknown_keyspace(name, (k.settings.name for k in keyspaces))
+        if node.may_have_old_layout():
+            raise ProblemError(retryable_if_outdated(failure, is_outdated=True))
+        raise invalid(failure.reason, HTTPStatus.NOT_FOUND)
     return keyspace
 
 

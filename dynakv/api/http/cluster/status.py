@@ -76,7 +76,7 @@ def router(services: Services) -> APIRouter:
         if access is not None and keyspace in access.audited_keyspaces:
             access.audit_data(request.state.caller, "inspect", keyspace, [raw_key])
         state = await members.ring_state()
-        find_keyspace(visible_keyspaces(services.node, request), keyspace)
+        find_keyspace(services.node, visible_keyspaces(services.node, request), keyspace)
         location = locate_key(state, keyspace, raw_key)
         query = InspectKeyRequest(keyspace=keyspace, key=raw_key)
         results = await members.query("InspectKey", query, list(location.replicas))

@@ -20,8 +20,8 @@ from dynakv.api.http.data.models import (
 )
 from dynakv.api.http.data.parsing import to_bytes
 from dynakv.api.http.data.store import KeyStore, Write, get_result
-from dynakv.api.http.problems import quote
 from dynakv.core.statemachine.commands import Append, Delete, Put
+from dynakv.core.topology.failures import retryable_if_outdated, unknown_keyspace
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import UsageError
 from dynakv.interfaces import NodeAdmin
@@ -108,8 +108,12 @@ class SimpleApi:
         node, status = self._store.node, self._admin.status()
         keyspace = node.layout().keyspace(given.keyspace)
         if keyspace is None:
-            known = ", ".join(sorted(entry.settings.name for entry in node.layout().keyspaces))
-            raise UsageError(f"keyspace {quote(given.keyspace)} does not exist; there are: {known}")
+            known = (entry.settings.name for entry in node.layout().keyspaces)
+            failure, is_outdated = (
+                unknown_keyspace(given.keyspace, known),
+                node.may_have_old_layout(),
+            )
+            raise retryable_if_outdated(failure, is_outdated=is_outdated).to_exception()
         settings = keyspace.settings
         if given.group is not None and given.group >= settings.groups:
             raise UsageError(f"group is {given.group}: 0 to {settings.groups - 1} is allowed")

@@ -35,7 +35,8 @@ from dynakv.core.statemachine.commands import (
     Put,
     Read,
 )
-from dynakv.errors import Failure
+from dynakv.core.topology.failures import retryable_if_outdated
+from dynakv.errors import ErrorKind, Failure
 
 ReplyFormatter = Callable[[ClientState, Sequence[OperationResult]], bytes]
 
@@ -76,6 +77,9 @@ def check_raft(conn: ClientState, batches: KeyspaceBatches, operation: str) -> N
     `operation` names the command in the error message.
     """
     if not conn.server.keyspaces.get(batches.keyspace).raft:
+        if conn.server.node.may_have_old_layout():
+            failure = Failure(ErrorKind.PRECONDITION, f"{operation} needs a Raft keyspace")
+            raise replies.failure_error(retryable_if_outdated(failure, is_outdated=True))
         raise needs_raft(operation, batches.keyspace)
     if batches.level is not None:
         raise CommandError(

@@ -106,6 +106,8 @@ class ConnectionLogin:
                 if isinstance(result, Identity):
                     self._set_identity(result)
                     rights = self._access.rights_of(self.caller)
+                elif isinstance(result, Failure) and result.kind is ErrorKind.UNAVAILABLE:
+                    rights = result
         return rights
 
     def permits_fast_path(self, requests: list[Request]) -> bool:
@@ -151,9 +153,8 @@ class ConnectionLogin:
         return None
 
     def deny(self, operation: str, failure: Failure, keyspace: str | None = None) -> Failure:
-        """Audit a denial, and return it."""
-        self._access.audit_denial(self.caller, operation, failure, keyspace)
-        return failure
+        """Audit a denial, and return the failure for the client."""
+        return self._access.audit_denial(self.caller, operation, failure, keyspace)
 
     def denial_error(self, failure: Failure) -> CommandError:
         """Return the error reply for a result of `check`."""

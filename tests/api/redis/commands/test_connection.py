@@ -112,6 +112,7 @@ def test_a_node_with_an_old_layout_does_not_deny_that_a_database_exists(
 ) -> None:
     monkeypatch.setattr(harness.node, "may_have_old_layout", lambda: True)
     assert client.error("SELECT 2").startswith("UNAVAILABLE")
+    assert client.error("INCR k").startswith("UNAVAILABLE")  # The keyspace may use Raft by now.
 
 
 def test_a_keyspace_that_gets_a_number_can_be_selected_at_once(
