@@ -127,28 +127,29 @@ class CallBatcher:
 
     def add_read(self, options: ReadOptions, key: bytes, call: BatchedCall) -> None:
         """Read a key for a call."""
-        caller = call.caller
-        if caller.traceparent and caller.is_sampled:
-            self._submit_alone(self._read, options, key, call)
-            return
-        slot = options if caller.identity is None else (options, caller.identity)
-        batch = self._batches.get(slot) or self._open(slot, self._read, options)
-        batch.calls.append(call)
-        batch.entries.append(key)
-        if len(batch.calls) == limits.api.REQUEST_KEYS_MAX:
-            self._batches.pop(slot).submit()
+        self._add(self._read, options, key, 0, call)
 
     def add_write(self, options: WriteOptions, write: Write, call: BatchedCall) -> None:
         """Write or delete a key for a call."""
+        self._add(self._write, options, write, len(write[1] or b""), call)
+
+    def _add(
+        self,
+        operation: _Operation,
+        options: ReadOptions | WriteOptions,
+        entry: bytes | Write,
+        value_bytes: int,
+        call: BatchedCall,
+    ) -> None:
         caller = call.caller
         if caller.traceparent and caller.is_sampled:
-            self._submit_alone(self._write, options, write, call)
+            self._submit_alone(operation, options, entry, call)
             return
         slot = options if caller.identity is None else (options, caller.identity)
-        batch = self._batches.get(slot) or self._open(slot, self._write, options)
+        batch = self._batches.get(slot) or self._open(slot, operation, options)
         batch.calls.append(call)
-        batch.entries.append(write)
-        batch.value_bytes += len(write[1] or b"")
+        batch.entries.append(entry)
+        batch.value_bytes += value_bytes
         if (
             len(batch.calls) == limits.api.REQUEST_KEYS_MAX
             or batch.value_bytes > limits.api.BATCH_BYTES_MAX

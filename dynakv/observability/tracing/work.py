@@ -120,7 +120,11 @@ def accesses_caused_by(work: Work) -> Access:
 
 
 def find_work(message: object) -> Iterator[Work]:
-    """Yield the work in a peer message or a disk operation. Background messages have none."""
+    """Yield the keys that a peer message or a disk operation reads or writes, as `Work` items.
+
+    The tracer uses them to find the client requests that the message serves. Messages that serve no
+    client request, such as heartbeats, yield nothing.
+    """
     match message:
         case ReplicaReadRequest() | ForwardReadRequest() | ReadRecords():
             yield Work(_KEY_READS[type(message)], Access.READ, message.keyspace, [*message.keys])

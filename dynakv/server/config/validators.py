@@ -33,7 +33,10 @@ def check_http_url(value: object) -> object:
 
 
 def check_jwks_url(value: object) -> object:
-    """Reject a URL unless it uses HTTPS or loopback. Its keys could otherwise be replaced."""
+    """Reject the URL of a token issuer's public keys unless it uses HTTPS or a loopback address.
+
+    Over plain HTTP, an attacker on the network could substitute other keys and then forge tokens.
+    """
     if isinstance(value, str):
         try:
             url = urlsplit(value)
