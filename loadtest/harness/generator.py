@@ -107,8 +107,10 @@ def measure(
 
     def requests() -> Iterator[Request]:
         end = time.perf_counter() + seconds
-        while time.perf_counter() < end:
+        while True:  # Even a very short run on a busy machine sends one request.
             yield next_key(), None if random.random() < read_share else next_value()
+            if time.perf_counter() >= end:
+                return
 
     return send_requests(target, clients, requests())
 

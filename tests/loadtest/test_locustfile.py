@@ -77,8 +77,14 @@ def run(endpoints: str, command: str) -> tuple[int, str]:
     return process.returncode, output
 
 
-def read_stats(prefix: Path) -> dict[str, dict[str, str]]:
-    with Path(f"{prefix}_stats.csv").open() as file:
+def until_enough_requests(directory: Path, locustfile: object = "loadtest/locustfile.py") -> str:
+    """Return options that end a test after a number of requests. They override earlier ones."""
+    files = f"{locustfile},tests/loadtest/locust_stop.py"
+    return f"-f {files} -t {TIMEOUT_S}s --stats-file {directory}/stats.csv"
+
+
+def read_stats(directory: Path) -> dict[str, dict[str, str]]:
+    with (directory / "stats.csv").open() as file:
         return {row["Name"]: row for row in csv.DictReader(file)}
 
 
@@ -87,9 +93,9 @@ def test_the_readme_command_reports_grpc_puts_and_gets(
     endpoints: str, distribution: str, tmp_path: Path
 ) -> None:
     command = readme_command(f"--distribution {distribution}")
-    code, output = run(endpoints, f"{command} -t 3s --csv {tmp_path}/run")  # The last -t counts.
+    code, output = run(endpoints, f"{command} {until_enough_requests(tmp_path)}")
     assert code == 0, output
-    rows = read_stats(tmp_path / "run")
+    rows = read_stats(tmp_path)
     assert set(rows) == {"get", "put", "Aggregated"}
     for row in (rows["get"], rows["put"]):
         assert (row["Type"], row["Failure Count"]) == ("grpc", "0")
@@ -135,10 +141,10 @@ def test_key_missing_after_preload_is_a_failure(endpoints: str, tmp_path: Path) 
         "    stub = locustfile.target_of(environment).stubs[0]\n"
         "    stub.Delete(pb.DeleteRequest(key=key_name(0)))\n"
     )
-    options = f"-f {script} -t 2s --keys 1 --read-share 1 --csv {tmp_path}/run"
+    options = f"{until_enough_requests(tmp_path, script)} --keys 1 --read-share 1"
     code, output = run(endpoints, f"{HEADLESS} {options}")
     assert code == 1
-    gets = read_stats(tmp_path / "run")["get"]
+    gets = read_stats(tmp_path)["get"]
     assert int(gets["Failure Count"]) == int(gets["Request Count"]) > 0
     assert float(gets["Max Response Time"]) == 0  # failures have no response time
     assert "grpc get: lost: a key that was written was not found" in output
@@ -168,7 +174,7 @@ async def test_tls_and_a_password_come_from_the_environment(
         assert "UNAUTHENTICATED" in output, output
         monkeypatch.setenv("DYNAKV_USER", ADMIN)
         monkeypatch.setenv("DYNAKV_PASSWORD_FILE", str(cluster.admin_password_file))
-        command = f"{HEADLESS} -t 5s --csv {tmp_path}/run"
+        command = f"{HEADLESS} {until_enough_requests(tmp_path)}"
         code, output = await asyncio.to_thread(run, cluster[0].client, command)
     assert code == 0, output
-    assert int(read_stats(tmp_path / "run")["Aggregated"]["Request Count"]) > 0
+    assert int(read_stats(tmp_path)["Aggregated"]["Request Count"]) > 0
