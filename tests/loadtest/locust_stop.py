@@ -9,7 +9,7 @@ from argparse import ArgumentParser
 from pathlib import Path
 from typing import Any
 
-import gevent
+import gevent  # type: ignore[import-untyped]
 from locust import events
 from locust.stats import PERCENTILES_TO_REPORT, StatsCSV
 

@@ -64,7 +64,10 @@ async def check_without_quorum(node: Any, token: str) -> None:
     wrong = await expect_error(call(node.Get, GET, basic("bob", "wrong-password")))
     denied = await expect_error(call(node.Put, kvstore_pb2.PutRequest(key=b"k"), BOB))
     refused = await expect_error(call(node.DropUser, pb.DropUserRequest(name="bob"), basic(), 1))
-    assert (wrong.code(), denied.code()) == (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
+    # The node has restarted alone, so it may have missed a new password or grant.
+    assert wrong.code() is denied.code() is Code.UNAVAILABLE
+    assert "password" in str(wrong.details())
+    assert "has no write permission" in str(denied.details())
     assert refused.code() in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 
