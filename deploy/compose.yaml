@@ -12,7 +12,7 @@
 # later, see deploy/README.md.
 #
 # Each node advertises the ports that are published on the host. A client in another container
-# cannot use those, so give it all three endpoints: n1:50051,n2:50052,n3:50053. See docs/networking.md.
+# cannot use those, so give it all three endpoints: n1:50051,n2:50052,n3:50053. See docs/operations/networking.md.
 
 name: dynakv
 

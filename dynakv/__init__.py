@@ -7,8 +7,8 @@
         print(client.get("greeting"))
 
 This package exports the public Python API: `Client` for threads, `AsyncClient` for asyncio, their
-result types, the errors and the consistency levels. See docs/clients.md. The names are imported on
-first use, so that `import dynakv` and the `--help` of the commands do not load gRPC.
+result types, the errors and the consistency levels. See docs/how-to/clients.md. The names are
+imported on first use, so that `import dynakv` and the `--help` of the commands do not load gRPC.
 """
 
 from importlib import import_module

@@ -1,4 +1,4 @@
-"""Load tests and benchmarks for DynaKV. Start with docs/load.md, which explains how to run them.
+"""Load tests and benchmarks for DynaKV. Start with docs/how-to/load.md.
 
 `python -m loadtest` runs the main benchmark, and `locustfile.py` is the Locust load test.
 `benchmarks/` has one runnable benchmark per module. They are built from the load generator in

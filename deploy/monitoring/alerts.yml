@@ -16,7 +16,7 @@ groups:
           severity: critical
         annotations:
           summary: "Prometheus cannot scrape any node of {{ $labels.job }}."
-          runbook_url: docs/runbook.md#dynakvclusterdown
+          runbook_url: docs/operations/runbook.md#dynakvclusterdown
 
       # A node that is cut off from the others reports a lost quorum although the majority still
       # serves every key. The minimum selects the node that reaches the most replicas.
@@ -27,7 +27,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} shard groups of keyspace {{ $labels.keyspace }} have no quorum."
-          runbook_url: docs/runbook.md#dynakvquorumlost
+          runbook_url: docs/operations/runbook.md#dynakvquorumlost
 
       # The delay allows for the restart of a node.
       - alert: DynaKVQuorumAtRisk
@@ -37,7 +37,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} shard groups of keyspace {{ $labels.keyspace }} lose their quorum if one more node fails."
-          runbook_url: docs/runbook.md#dynakvquorumatrisk
+          runbook_url: docs/operations/runbook.md#dynakvquorumatrisk
 
       - alert: DynaKVNodeDown
         expr: up{job=~"dynakv.*"} == 0
@@ -46,7 +46,7 @@ groups:
           severity: warning
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
-          runbook_url: docs/runbook.md#dynakvnodedown
+          runbook_url: docs/operations/runbook.md#dynakvnodedown
 
       - alert: DynaKVNoLeader
         expr: dynakv_raft_groups_without_leader > 0
@@ -55,7 +55,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} Raft groups of keyspace {{ $labels.keyspace }} have no leader on {{ $labels.instance }}."
-          runbook_url: docs/runbook.md#dynakvnoleader
+          runbook_url: docs/operations/runbook.md#dynakvnoleader
 
   - name: dynakv-storage
     rules:
@@ -73,7 +73,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full or will be full within a day."
-          runbook_url: docs/runbook.md#dynakvdiskfilling
+          runbook_url: docs/operations/runbook.md#dynakvdiskfilling
 
       - alert: DynaKVDiskFull
         expr: dynakv_problem{kind="disk_full"} == 1
@@ -82,7 +82,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} rejects writes because its disk is full."
-          runbook_url: docs/runbook.md#dynakvdiskfull
+          runbook_url: docs/operations/runbook.md#dynakvdiskfull
 
       - alert: DynaKVDiskSlow
         expr: max without (kind) (dynakv_problem{kind=~"disk_stalled|disk_backlogged"}) == 1
@@ -91,7 +91,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of {{ $labels.instance }} has stalled or cannot keep up with the writes."
-          runbook_url: docs/runbook.md#dynakvdiskslow
+          runbook_url: docs/operations/runbook.md#dynakvdiskslow
 
       # A node restarts after corruption, which would reset a counter. This timestamp is persistent.
       - alert: DynaKVCorruption
@@ -100,7 +100,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has salvaged a corrupt database within the last day."
-          runbook_url: docs/runbook.md#dynakvcorruption
+          runbook_url: docs/operations/runbook.md#dynakvcorruption
 
   - name: dynakv-consistency
     rules:
@@ -113,7 +113,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clock of node {{ $labels.peer }} is more than 100 ms off."
-          runbook_url: docs/runbook.md#dynakvclockoffset
+          runbook_url: docs/operations/runbook.md#dynakvclockoffset
 
       - alert: DynaKVClockOutOfSync
         expr: max without (kind) (dynakv_problem{kind=~"clock_out_of_sync|clock_behind"}) == 1
@@ -122,7 +122,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} rejects requests because of its clock."
-          runbook_url: docs/runbook.md#dynakvclockoutofsync
+          runbook_url: docs/operations/runbook.md#dynakvclockoutofsync
 
       # Until the first repair of a new keyspace, its age is the uptime of the node. The delay must
       # therefore be longer than `repair.interval_ms`.
@@ -136,7 +136,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has not completed a repair with node {{ $labels.peer }} for {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbook.md#dynakvrepairoverdue
+          runbook_url: docs/operations/runbook.md#dynakvrepairoverdue
 
       - alert: DynaKVReplicasDiverge
         expr: dynakv_problem{kind="replicas_diverge"} == 1
@@ -145,7 +145,7 @@ groups:
           severity: warning
         annotations:
           summary: "Repair cannot make the replicas on {{ $labels.instance }} equal to those of its peers."
-          runbook_url: docs/runbook.md#dynakvreplicasdiverge
+          runbook_url: docs/operations/runbook.md#dynakvreplicasdiverge
 
       - alert: DynaKVRecoveryStuck
         expr: dynakv_problem{kind=~"recovering|restored_alone"} == 1
@@ -154,7 +154,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} lost data more than an hour ago and has not recovered."
-          runbook_url: docs/runbook.md#dynakvrecoverystuck
+          runbook_url: docs/operations/runbook.md#dynakvrecoverystuck
 
   - name: dynakv-security
     rules:
@@ -165,7 +165,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} gives every client full access although the cluster has users."
-          runbook_url: docs/runbook.md#dynakvauthenticationoff
+          runbook_url: docs/operations/runbook.md#dynakvauthenticationoff
 
       - alert: DynaKVCertificate
         expr: max without (kind) (dynakv_problem{kind=~"certificate_expiring|certificate_reload_failed"}) == 1
@@ -174,7 +174,7 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires soon or cannot be reloaded."
-          runbook_url: docs/runbook.md#dynakvcertificate
+          runbook_url: docs/operations/runbook.md#dynakvcertificate
 
       - alert: DynaKVAuditLogFailing
         expr: increase(dynakv_audit_records_dropped_total{reason="failed"}[15m]) > 0
@@ -182,4 +182,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log and is losing records."
-          runbook_url: docs/runbook.md#dynakvauditlogfailing
+          runbook_url: docs/operations/runbook.md#dynakvauditlogfailing

@@ -25,7 +25,7 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, instance: a }
             exp_annotations:
               summary: Prometheus cannot scrape a.
-              runbook_url: docs/runbook.md#dynakvnodedown
+              runbook_url: docs/operations/runbook.md#dynakvnodedown
       - { alertname: DynaKVClusterDown, eval_time: 10m, exp_alerts: [] }
       - alertname: DynaKVClusterDown
         eval_time: 11m
@@ -33,7 +33,7 @@ tests:
           - exp_labels: { severity: critical, job: dynakv }
             exp_annotations:
               summary: Prometheus cannot scrape any node of dynakv.
-              runbook_url: docs/runbook.md#dynakvclusterdown
+              runbook_url: docs/operations/runbook.md#dynakvclusterdown
 
   - name: One node is cut off, and later the others lose their quorum too
     interval: 1m
@@ -56,7 +56,7 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, keyspace: default }
             exp_annotations:
               summary: 256 shard groups of keyspace default lose their quorum if one more node fails.
-              runbook_url: docs/runbook.md#dynakvquorumatrisk
+              runbook_url: docs/operations/runbook.md#dynakvquorumatrisk
       - { alertname: DynaKVQuorumLost, eval_time: 9m, exp_alerts: [] }
       - alertname: DynaKVQuorumLost
         eval_time: 11m
@@ -64,7 +64,7 @@ tests:
           - exp_labels: { severity: critical, job: dynakv, keyspace: default }
             exp_annotations:
               summary: 256 shard groups of keyspace default have no quorum.
-              runbook_url: docs/runbook.md#dynakvquorumlost
+              runbook_url: docs/operations/runbook.md#dynakvquorumlost
       - { alertname: DynaKVQuorumAtRisk, eval_time: 11m, exp_alerts: [] }
 
   - name: A short election does not fire, but a lasting lack of a leader does
@@ -82,7 +82,7 @@ tests:
           - exp_labels: { severity: critical, job: dynakv, instance: a, keyspace: locks }
             exp_annotations:
               summary: 5 Raft groups of keyspace locks have no leader on a.
-              runbook_url: docs/runbook.md#dynakvnoleader
+              runbook_url: docs/operations/runbook.md#dynakvnoleader
 
   - name: Disk a fills quickly, b is nearly full, c fills slowly and d is mostly empty
     interval: 1m
@@ -119,11 +119,11 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, instance: a }
             exp_annotations:
               summary: The disk of a is nearly full or will be full within a day.
-              runbook_url: docs/runbook.md#dynakvdiskfilling
+              runbook_url: docs/operations/runbook.md#dynakvdiskfilling
           - exp_labels: { severity: warning, job: dynakv, instance: b }
             exp_annotations:
               summary: The disk of b is nearly full or will be full within a day.
-              runbook_url: docs/runbook.md#dynakvdiskfilling
+              runbook_url: docs/operations/runbook.md#dynakvdiskfilling
 
   - name: Each problem of a node fires its own alert
     interval: 1m
@@ -163,7 +163,7 @@ tests:
           - exp_labels: { severity: critical, job: dynakv, instance: a, kind: disk_full }
             exp_annotations:
               summary: a rejects writes because its disk is full.
-              runbook_url: docs/runbook.md#dynakvdiskfull
+              runbook_url: docs/operations/runbook.md#dynakvdiskfull
       - { alertname: DynaKVDiskSlow, eval_time: 1m, exp_alerts: [] }
       - alertname: DynaKVDiskSlow
         eval_time: 2m
@@ -171,11 +171,11 @@ tests:
           - exp_labels: { severity: critical, job: dynakv, instance: b }
             exp_annotations:
               summary: The disk of b has stalled or cannot keep up with the writes.
-              runbook_url: docs/runbook.md#dynakvdiskslow
+              runbook_url: docs/operations/runbook.md#dynakvdiskslow
           - exp_labels: { severity: critical, job: dynakv, instance: c }
             exp_annotations:
               summary: The disk of c has stalled or cannot keep up with the writes.
-              runbook_url: docs/runbook.md#dynakvdiskslow
+              runbook_url: docs/operations/runbook.md#dynakvdiskslow
       - { alertname: DynaKVClockOutOfSync, eval_time: 1m, exp_alerts: [] }
       - alertname: DynaKVClockOutOfSync
         eval_time: 2m
@@ -183,18 +183,18 @@ tests:
           - exp_labels: { severity: critical, job: dynakv, instance: d }
             exp_annotations:
               summary: d rejects requests because of its clock.
-              runbook_url: docs/runbook.md#dynakvclockoutofsync
+              runbook_url: docs/operations/runbook.md#dynakvclockoutofsync
           - exp_labels: { severity: critical, job: dynakv, instance: e }
             exp_annotations:
               summary: e rejects requests because of its clock.
-              runbook_url: docs/runbook.md#dynakvclockoutofsync
+              runbook_url: docs/operations/runbook.md#dynakvclockoutofsync
       - alertname: DynaKVReplicasDiverge
         eval_time: 5m
         exp_alerts:
           - exp_labels: { severity: warning, job: dynakv, instance: f, kind: replicas_diverge }
             exp_annotations:
               summary: Repair cannot make the replicas on f equal to those of its peers.
-              runbook_url: docs/runbook.md#dynakvreplicasdiverge
+              runbook_url: docs/operations/runbook.md#dynakvreplicasdiverge
       - { alertname: DynaKVRecoveryStuck, eval_time: 59m, exp_alerts: [] }
       - alertname: DynaKVRecoveryStuck
         eval_time: 1h
@@ -202,11 +202,11 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, instance: g, kind: recovering }
             exp_annotations:
               summary: g lost data more than an hour ago and has not recovered.
-              runbook_url: docs/runbook.md#dynakvrecoverystuck
+              runbook_url: docs/operations/runbook.md#dynakvrecoverystuck
           - exp_labels: { severity: warning, job: dynakv, instance: h, kind: restored_alone }
             exp_annotations:
               summary: h lost data more than an hour ago and has not recovered.
-              runbook_url: docs/runbook.md#dynakvrecoverystuck
+              runbook_url: docs/operations/runbook.md#dynakvrecoverystuck
 
   - name: Node a fails to write audit records, and b only suppresses a flood
     interval: 1m
@@ -222,7 +222,7 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, instance: a, reason: failed }
             exp_annotations:
               summary: a cannot write its audit log and is losing records.
-              runbook_url: docs/runbook.md#dynakvauditlogfailing
+              runbook_url: docs/operations/runbook.md#dynakvauditlogfailing
       - { alertname: DynaKVAuditLogFailing, eval_time: 30m, exp_alerts: [] }
 
   - name: Node a was salvaged 23 hours and 58 minutes before the start, and b long before
@@ -239,7 +239,7 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, instance: a }
             exp_annotations:
               summary: a has salvaged a corrupt database within the last day.
-              runbook_url: docs/runbook.md#dynakvcorruption
+              runbook_url: docs/operations/runbook.md#dynakvcorruption
       - { alertname: DynaKVCorruption, eval_time: 3m, exp_alerts: [] }
 
   - name: Authentication is off on a
@@ -254,7 +254,7 @@ tests:
           - exp_labels: { severity: critical, job: dynakv, instance: a, kind: authentication_off }
             exp_annotations:
               summary: a gives every client full access although the cluster has users.
-              runbook_url: docs/runbook.md#dynakvauthenticationoff
+              runbook_url: docs/operations/runbook.md#dynakvauthenticationoff
 
   - name: The certificate of a expires soon, and the files of b are inconsistent for a moment
     interval: 1m
@@ -270,7 +270,7 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, instance: a }
             exp_annotations:
               summary: The certificate of a expires soon or cannot be reloaded.
-              runbook_url: docs/runbook.md#dynakvcertificate
+              runbook_url: docs/operations/runbook.md#dynakvcertificate
 
   - name: Only the node with the wrong clock is named
     interval: 1m
@@ -295,7 +295,7 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, peer: n3 }
             exp_annotations:
               summary: The clock of node n3 is more than 100 ms off.
-              runbook_url: docs/runbook.md#dynakvclockoffset
+              runbook_url: docs/operations/runbook.md#dynakvclockoffset
 
   - name: Repair with n2 is overdue, n3 has a new keyspace and n4 is down
     interval: 1m
@@ -324,4 +324,4 @@ tests:
           - exp_labels: { severity: warning, job: dynakv, peer: n2, instance: a }
             exp_annotations:
               summary: a has not completed a repair with node n2 for 1h 31m 0s.
-              runbook_url: docs/runbook.md#dynakvrepairoverdue
+              runbook_url: docs/operations/runbook.md#dynakvrepairoverdue

@@ -2,7 +2,7 @@
 
 Start with `aio.py` (`AsyncClient`). `sync.py` (`Client`) runs the same client in a background
 thread. `pipeline.py`, `transaction.py`, `keyspaces.py` and `results.py` are the rest of the public
-API, and docs/clients.md is the user guide.
+API, and docs/how-to/clients.md is the user guide.
 
 A call passes through `arguments.py` (validation), `submitter.py` (defaults), `dispatcher.py`
 (batching, and retries as decided by `retry.py`), `codec.py` (protobuf) and the `cluster` package

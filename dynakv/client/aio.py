@@ -1,4 +1,4 @@
-"""`AsyncClient`, the DynaKV client for asyncio. See docs/clients.md for examples.
+"""`AsyncClient`, the DynaKV client for asyncio. See docs/how-to/clients.md for examples.
 
 Each method validates its arguments and passes operations through `client/submitter.py` to the
 dispatcher, which batches concurrent calls and retries failed attempts whenever that is safe.

@@ -1,4 +1,4 @@
-"""`Client`, the blocking DynaKV client. See docs/clients.md for examples.
+"""`Client`, the blocking DynaKV client. See docs/how-to/clients.md for examples.
 
 Each method passes its call to an `AsyncClient` that runs in a background thread
 (`client/host/loop_thread.py`), and waits for the result.

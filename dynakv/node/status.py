@@ -294,7 +294,7 @@ def _find_request_problems(ctx: Context) -> Iterator[Problem]:
             ProblemKind.CLOCK_BEHIND,
             "rejects writes because its wall clock is"
             f" {wall_ms_of(clock.hlc.last) - clock.wall_now_ms():,} ms behind timestamps that it"
-            " has already issued (see 'Clocks' in docs/guarantees.md)",
+            " has already issued (see 'Clocks' in docs/concepts/guarantees.md)",
         )
     if store.recovering:
         yield Problem(

@@ -1,4 +1,4 @@
-"""Log output of the server process. `docs/events.md` lists the events.
+"""Log output of the server process. `docs/reference/events.md` lists the events.
 
 Logging never blocks the caller and never raises an exception. A write to stderr blocks if the
 reader of a pipe has stopped reading or a disk has stalled, and it fails if the reader has exited.

@@ -1,4 +1,4 @@
-"""A node's metrics in the text format of Prometheus. `docs/monitoring.md` lists them.
+"""A node's metrics in the text format of Prometheus. `docs/operations/monitoring.md` lists them.
 
 The node keeps plain integers, and a scrape converts a `MetricsSnapshot` of them. Names follow
 https://prometheus.io/docs/practices/naming/. Labels name keyspaces and peers, but never keys or

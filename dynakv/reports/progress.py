@@ -115,7 +115,7 @@ def _summarize(progress: ChangeProgress) -> str:
         parts.append(
             f"some shard groups of {', '.join(progress.blocked_keyspaces)} have too few replicas up"
             " (start the nodes that are down or, if they are permanently lost, see"
-            " docs/recovery.md)"
+            " docs/operations/recovery.md)"
         )
     return ", ".join(parts)
 

@@ -1,7 +1,7 @@
 """TLS, certificates, credentials, the audit log and encryption keys.
 
-All cryptography comes from libraries. `docs/threat-model.md` says what is and is not protected,
-and `core/auth/` decides what an authenticated user may do.
+All cryptography comes from libraries. `docs/concepts/threat-model.md` says what is and is not
+protected, and `core/auth/` decides what an authenticated user may do.
 
 Start with `access.py`, through which the APIs authenticate and authorize their clients.
 

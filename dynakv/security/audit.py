@@ -1,4 +1,4 @@
-"""The audit log: JSON lines in rotated files. `docs/audit.md` describes the records.
+"""The audit log: JSON lines in rotated files. `docs/operations/audit.md` describes the records.
 
 The event loop only queues a record, and a thread writes it. A client could otherwise use the
 rotation to remove older records, so logins and denials are rate-limited, and data access has a file

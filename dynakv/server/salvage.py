@@ -93,7 +93,7 @@ async def _open_or_salvage(
     except CorruptionError as error:
         raise OperatorNeededError(
             f"{error}. The data directory was salvaged just now, so its disk is probably failing. "
-            "Replace the disk, as described in docs/recovery.md"
+            "Replace the disk, as described in docs/operations/recovery.md"
         ) from error
 
 

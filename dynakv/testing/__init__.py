@@ -6,7 +6,8 @@
         cluster["n1"].kill()
         client.put("greeting", "hello")
 
-docs/testing.md is the user guide. `dynakv demo` and DynaKV's own process tests use the same code.
+docs/how-to/testing.md is the user guide. `dynakv demo` and DynaKV's own process tests use the same
+code.
 
 Read `cluster.py` first. `process.py` runs one node, `network.py` has the proxies that partition the
 nodes, and `plugin.py` has the pytest fixtures. The names below are imported on first use, because

@@ -1,4 +1,4 @@
-"""`Cluster`, a local cluster of real node processes. See docs/testing.md for examples."""
+"""`Cluster`, a local cluster of real node processes. See docs/how-to/testing.md for examples."""
 
 import json
 import signal

@@ -1,4 +1,4 @@
-"""The pytest plugin, which provides real clusters as fixtures. See docs/testing.md.
+"""The pytest plugin, which provides real clusters as fixtures. See docs/how-to/testing.md.
 
 pytest loads this module through an entry point in every project that has DynaKV installed. It
 therefore imports the rest of DynaKV only when a test requests a fixture.

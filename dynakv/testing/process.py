@@ -305,7 +305,7 @@ class NodeProcess:
         return [orjson.loads(line) for line in lines if line.startswith("{")]
 
     def events(self) -> list[str]:
-        """Return the names of the events that the latest run has logged; see docs/events.md."""
+        """Return the names of the events that the latest run has logged."""
         return [str(entry["event"]) for entry in self.log_entries()]
 
     def report(self) -> str:

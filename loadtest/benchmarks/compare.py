@@ -112,13 +112,13 @@ def describe_run(options: argparse.Namespace, arguments: Sequence[str]) -> str:
 
 
 def update_docs(root: Path, description: str, rows: Sequence[Row]) -> None:
-    """Replace the results in the README, in docs/performance.md and in that page's chart."""
+    """Replace the results in the README, on the performance page and in that page's chart."""
     for page, table in (
         (root / "README.md", tables.format_throughput(rows)),
-        (root / "docs/performance.md", tables.format_details(rows)),
+        (root / "docs/concepts/performance.md", tables.format_details(rows)),
     ):
         page.write_text(tables.replace_results(page.read_text(), f"{description}\n\n{table}"))
-    (root / "docs/performance.svg").write_text(bar_chart.render_svg(rows))
+    (root / "docs/concepts/performance.svg").write_text(bar_chart.render_svg(rows))
 
 
 def _parse_options(arguments: Sequence[str]) -> argparse.Namespace:
@@ -175,7 +175,7 @@ def _parse_options(arguments: Sequence[str]) -> argparse.Namespace:
     add(
         "--update-docs",
         action="store_true",
-        help="put the results into README.md and docs/performance.md",
+        help="put the results into README.md and docs/concepts/performance.md",
     )
     options = parser.parse_args(arguments)
     for name in ("clients", "rounds", "seconds", "keys"):

@@ -1,4 +1,4 @@
-"""The programs in `docs/examples/` print what docs/applications.md shows."""
+"""The programs in `docs/examples/` print what docs/how-to/applications.md shows."""
 
 import runpy
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 OUTPUTS = {
     block.text.split()[1]: block.expected_output
-    for block in parse_blocks((ROOT / "docs/applications.md").read_text())
+    for block in parse_blocks((ROOT / "docs/how-to/applications.md").read_text())
     if block.text.startswith("python docs/examples/")
 }
 PROGRAMS = sorted(

@@ -27,7 +27,7 @@ from tests.deploy.files import DEPLOY, ROOT
 from tests.support.demo import Prompt, running_demo
 
 MONITORING = DEPLOY / "monitoring"
-RUNBOOK = ROOT / "docs/runbook.md"
+RUNBOOK = ROOT / "docs/operations/runbook.md"
 WITHIN_S = 90
 GRAFANA_VARIABLES = {"$job": "dynakv", "$instance": ".*", "$__rate_interval": "1m"}
 
@@ -65,7 +65,10 @@ def test_every_alert_links_to_its_own_runbook_entry() -> None:
     rules = rules_of(load_yaml("alerts.yml"))
     assert re.findall(r"^### (.+)$", RUNBOOK.read_text(), re.M) == [r["alert"] for r in rules]
     for rule in rules:
-        assert rule["annotations"]["runbook_url"] == f"docs/runbook.md#{rule['alert'].lower()}"
+        assert (
+            rule["annotations"]["runbook_url"]
+            == f"docs/operations/runbook.md#{rule['alert'].lower()}"
+        )
 
 
 def test_the_runbook_links_to_existing_sections() -> None:

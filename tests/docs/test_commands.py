@@ -37,7 +37,7 @@ LOCUST = (
 )
 SHELLS = ("sh", "bash", "shell")
 BEFORE_COMMANDS = ("do", "then", "else", "until", "while", "if", "time", "!", "{", "timeout")
-PAGES = sorted([ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("deploy/*.md")])
+PAGES = sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/*.md")])
 HELP_TIMEOUT_S = 60
 
 
@@ -155,7 +155,7 @@ def test_a_documented_command_and_its_options_exist(page: str, command: list[str
 
 def test_commands_are_found_in_fenced_and_indented_blocks() -> None:
     pages = {page for page, _ in documented_commands()}
-    assert {"README.md", "docs/tutorial.md", "docs/load.md"} <= pages
+    assert {"README.md", "docs/getting-started/tutorial.md", "docs/how-to/load.md"} <= pages
     programs = {command[0] for _, command in documented_commands()}
     assert {
         *APPS,

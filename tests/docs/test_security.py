@@ -1,4 +1,4 @@
-"""Follow `docs/security.md` from an empty directory to a secured cluster and its clients."""
+"""Follow the security how-to from an empty directory to a secured cluster and its clients."""
 
 import shutil
 
@@ -12,7 +12,7 @@ from tests.docs.test_tutorial import free_base, reader
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_the_how_to_prints_the_documented_output() -> None:
     base = free_base()
-    blocks = parse_blocks(shift_ports((ROOT / "docs/security.md").read_text(), base))
+    blocks = parse_blocks(shift_ports((ROOT / "docs/operations/security.md").read_text(), base))
     with reader(base, demo_runs=False) as page:
         for block in blocks:
             if block.runs:

@@ -29,10 +29,10 @@ NEEDS_CURL = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not in
 @pytest.mark.parametrize(
     ("name", "section"),
     [
-        ("docs/tutorial.md", None),
-        ("docs/clients.md", None),
-        pytest.param("docs/grpc.md", None, marks=NEEDS_GRPCURL),
-        pytest.param("docs/http.md", None, marks=NEEDS_CURL),
+        ("docs/getting-started/tutorial.md", None),
+        ("docs/how-to/clients.md", None),
+        pytest.param("docs/how-to/grpc.md", None, marks=NEEDS_GRPCURL),
+        pytest.param("docs/how-to/http.md", None, marks=NEEDS_CURL),
         ("README.md", "A short tour"),
     ],
 )

@@ -1,7 +1,7 @@
 """Generated command sequences get the same replies from DynaKV and from redis-server.
 
 Two connections take turns on three keys. DynaKV runs its real Redis API and Raft state machine,
-without a network. Comments name the cases that are left out, and `docs/redis.md` lists them.
+without a network. Comments name the cases that are left out, and `docs/how-to/redis.md` lists them.
 """
 
 import time

@@ -24,7 +24,7 @@ from dynakv.server.driver import Driver
 from dynakv.storage.memory import MemoryEngine
 from tests.support.cluster import Cluster
 
-REFERENCE = Path(__file__).parents[2] / "docs" / "monitoring.md"
+REFERENCE = Path(__file__).parents[2] / "docs/operations/monitoring.md"
 
 
 def snapshot_of(cluster: Cluster) -> MetricsSnapshot:

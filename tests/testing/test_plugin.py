@@ -44,7 +44,7 @@ def test_the_example_of_a_partition_passes(tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 def test_the_examples_in_the_guide_pass(tmp_path: Path) -> None:
-    blocks = parse_blocks((ROOT / "docs" / "testing.md").read_text())
+    blocks = parse_blocks((ROOT / "docs/how-to/testing.md").read_text())
     source = "\n".join(block.text for block in blocks if block.language == "python")
     result = run_pytest(tmp_path, source)
     assert result.returncode == 0, result.stdout + result.stderr

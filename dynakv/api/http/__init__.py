@@ -1,4 +1,4 @@
-"""The HTTP API of a node, which `docs/http.md` describes.
+"""The HTTP API of a node, which `docs/how-to/http.md` describes.
 
 Start with `app.py`, which lists the routes.
 

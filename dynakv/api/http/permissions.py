@@ -5,7 +5,7 @@ from typing import Final
 
 
 class Requirement(Enum):
-    """The permission that a route needs. The values appear in `docs/authorization.md`.
+    """The permission that a route needs. The values appear in `docs/operations/authorization.md`.
 
     For the routes of keys, the gate requires only a login. The node then checks the keyspace and
     the keys of each request that the route submits (`ClientHandler.submit`).
@@ -118,7 +118,7 @@ def route_name(method: str, path: str) -> str:
 
 
 def as_markdown() -> str:
-    """Format the table for `docs/authorization.md`."""
+    """Format the table for `docs/operations/authorization.md`."""
     lines = ["| HTTP routes | Permission |", "|---|---|"]
     lines += [
         f"| {', '.join(f'`{name}`' for name in names)} | {requirement.value} |"

@@ -1,7 +1,7 @@
 """The certificates, secrets and settings of `dynakv demo --secure`.
 
 The files are in the subdirectory `secrets` of the demo's directory. A real cluster keeps the CA's
-key and the master key apart from the data; see `docs/security.md`.
+key and the master key apart from the data; see `docs/operations/security.md`.
 """
 
 import os

@@ -43,7 +43,7 @@ class SendResponse(Struct, frozen=True, gc=False):
 
 
 class LogEvent(Struct, frozen=True, gc=False):
-    """The effect that logs a rare change of state. docs/events.md lists all events."""
+    """The effect that logs a rare change of state. docs/reference/events.md lists all events."""
 
     event: str  # The name of the event, in snake_case.
     fields: dict[str, str | int]

@@ -1,6 +1,6 @@
 """The log events of a node that are warnings. All other events are logged at level info.
 
-docs/events.md explains every event.
+docs/reference/events.md explains every event.
 """
 
 from typing import Final

@@ -71,7 +71,7 @@ def check_clock(ctx: Context) -> Failure | None:
             f"node {ctx.node_id} is waiting for its wall clock, which is {behind_ms:,} ms"
             f" behind timestamps that were already issued: at most"
             f" {ctx.config.clock_offset_ms_max} ms are allowed. If the wait is too long, see"
-            " 'Clocks' in docs/guarantees.md",
+            " 'Clocks' in docs/concepts/guarantees.md",
         )
     return None
 

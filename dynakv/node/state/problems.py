@@ -12,7 +12,7 @@ from msgspec import Struct
 
 
 class ProblemKind(StrEnum):
-    """The kinds of problem. The values are stable names for scripts, listed in docs/status.md."""
+    """The kinds of problem. docs/operations/status.md lists these stable names for scripts."""
 
     AUTHENTICATION_OFF = "authentication_off"
     CERTIFICATE_EXPIRING = "certificate_expiring"

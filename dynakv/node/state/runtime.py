@@ -126,7 +126,7 @@ class Runtime:
         self.effects.append(SendResponse(call_id, response))
 
     def log_event(self, event: str, **fields: str | int) -> None:
-        """Log a rare change of state. Every event must be listed in docs/events.md."""
+        """Log a rare change of state. Every event must be listed in docs/reference/events.md."""
         self.effects.append(LogEvent(event, fields))
 
     def halt(self, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""Distributed tracing of client requests with OpenTelemetry, which `docs/tracing.md` describes.
+"""Distributed tracing of client requests with OpenTelemetry (`docs/operations/tracing.md`).
 
 Read `tracer.py` first.
 

@@ -21,7 +21,7 @@ from dynakv.server.config.schema import MemberEntry, ServerConfig
 Problem = tuple[str, object, str]
 
 _BEYOND_LOOPBACK = (
-    "listens beyond this machine without {missing}; see docs/security.md, or "
+    "listens beyond this machine without {missing}; see docs/operations/security.md, or "
     "set insecure = true (--insecure) if the network is trusted"
 )
 

@@ -17,7 +17,7 @@ class Violation(Exception):  # noqa: N818 - reports a finding, not a simulator e
     """The simulated cluster has broken an invariant. `rule` is the name of the invariant."""
 
     def __init__(self, rule: str, text: str) -> None:
-        """Describe the fault in `text`. `rule` is an invariant's name in `docs/simulator.md`."""
+        """Describe the fault in `text`. `rule` is the name of the violated invariant."""
         super().__init__(f"{rule}: {text}")
         self.rule = rule
 

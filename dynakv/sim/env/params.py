@@ -338,7 +338,7 @@ def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> SimParams:
 
 SPARES = 3
 # While a shard group with two replicas moves, one disk briefly holds the only copy of some writes
-# (docs/ring.md). Any fault that loses data would exceed the fault budget there.
+# (docs/operations/ring.md). Any fault that loses data would exceed the fault budget there.
 DATA_LOSS_FAULTS = (*CORRUPTION_FAULTS, "disk_rollback")
 
 

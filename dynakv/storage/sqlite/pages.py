@@ -8,8 +8,8 @@ a page passes; the scrub finds those.
 
 With encryption at rest, the key is the node's secret data key. Otherwise it is fixed and published,
 and the files are not confidential. The `sqlite3` shell cannot read them in either case;
-docs/recovery.md shows how to open them. Never open a running node's database with Python's
-`sqlite3` module, which deletes the WAL when it closes the file.
+docs/operations/recovery.md shows how to open them. Never open a running node's database with
+Python's `sqlite3` module, which deletes the WAL when it closes the file.
 
 Source: https://utelle.github.io/SQLite3MultipleCiphers/docs/ciphers/cipher_chacha20/
 """

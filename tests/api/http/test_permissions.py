@@ -45,7 +45,7 @@ from tests.support.access_matrix import (
 from tests.support.http import assert_problem
 from tests.support.security import basic
 
-DOCS = Path(__file__).resolve().parents[3] / "docs" / "authorization.md"
+DOCS = Path(__file__).resolve().parents[3] / "docs/operations/authorization.md"
 DATA, CLUSTER = "/v1/keyspaces/SPACE", "/v1/cluster"
 GET, PUT = '{"op":"get","key":"KEY1"}', '{"op":"put","key":"KEY2","value":"1"}'
 

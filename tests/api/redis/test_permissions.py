@@ -38,7 +38,7 @@ from tests.support.access_matrix import (
 )
 from tests.support.redis import encoded
 
-DOCS = Path(__file__).resolve().parents[3] / "docs" / "authorization.md"
+DOCS = Path(__file__).resolve().parents[3] / "docs/operations/authorization.md"
 LATER_S = 4_000_000_000
 # The commands that succeed in both kinds of keyspace, by the users who may run them.
 COMMANDS = {

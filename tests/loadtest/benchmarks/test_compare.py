@@ -10,7 +10,7 @@ from loadtest.benchmarks import compare
 from loadtest.harness.generator import Result
 from loadtest.report import tables
 
-PAGES = ("README.md", "docs/performance.md")
+PAGES = ("README.md", "docs/concepts/performance.md")
 
 
 @pytest.mark.slow
@@ -26,7 +26,7 @@ def test_every_installed_system_is_measured_without_a_failure(
 
 
 def test_update_docs_replaces_only_the_results_of_the_real_pages(tmp_path: Path) -> None:
-    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/concepts").mkdir(parents=True)
     for page in PAGES:
         shutil.copy(compare.ROOT / page, tmp_path / page)
     rows = tables.summarize("put", {"gRPC": [Result(1, 1.0, 0.0, [1.0] * 4_321)]})
@@ -36,7 +36,7 @@ def test_update_docs_replaces_only_the_results_of_the_real_pages(tmp_path: Path)
         assert "4,321" in new
         assert new.count("Measured ") == 1
         assert tables.replace_results(new, "") == tables.replace_results(old, "")
-    assert "4,321" in (tmp_path / "docs/performance.svg").read_text()
+    assert "4,321" in (tmp_path / "docs/concepts/performance.svg").read_text()
 
 
 def test_failed_requests_make_the_command_fail(

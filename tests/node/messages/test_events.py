@@ -1,4 +1,4 @@
-"""docs/events.md lists exactly the events that a node logs, each with its level."""
+"""docs/reference/events.md lists exactly the events that a node logs, each with its level."""
 
 import ast
 import re
@@ -57,7 +57,9 @@ def server_events() -> dict[str, str]:
 
 
 def test_the_documented_events_match_the_code() -> None:
-    rows = re.findall(r"^\| (`.*`) \| (\w+) \|", (ROOT / "docs/events.md").read_text(), re.M)
+    rows = re.findall(
+        r"^\| (`.*`) \| (\w+) \|", (ROOT / "docs/reference/events.md").read_text(), re.M
+    )
     documented = {name: level for names, level in rows for name in re.findall(r"`(\w+)`", names)}
     assert documented == node_events() | server_events()
 

@@ -152,7 +152,7 @@ def test_a_node_that_restarts_far_behind_its_bound_waits_for_its_clock() -> None
     assert failure.reason == (
         f"node n1 is waiting for its wall clock, which is {behind_ms:,} ms behind timestamps that"
         " were already issued: at most 500 ms are allowed. If the wait is too long, see 'Clocks' in"
-        " docs/guarantees.md"
+        " docs/concepts/guarantees.md"
     )
     cluster.pass_ms(1_000)
     assert put_response_of(cluster.put(b"k", b"v")).entries == [0]

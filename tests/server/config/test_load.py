@@ -368,8 +368,9 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "[listen]\nclient = '0.0.0.0:50051'\n",
             (
                 'listen.client = "0.0.0.0:50051" (FILE): listens beyond this machine without TLS '
-                "(tls.certs_dir) and authentication (auth.enabled); see docs/security.md, or set "
-                "insecure = true (--insecure) if the network is trusted"
+                "(tls.certs_dir) and authentication (auth.enabled); "
+                "see docs/operations/security.md, or set insecure = true (--insecure) "
+                "if the network is trusted"
             ),
         ),
         (THREE, "node.id: is required and must be one of the members: n1, n2, n3"),

@@ -109,7 +109,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
     """A transition streams and advances while replicas still accept writes of the old epoch.
 
     This breaks an invariant only if the rebalancer also does not wait for all nodes to have the new
-    layout (`docs/simulator.md`).
+    layout (`docs/internals/simulator.md`).
     """
     original = transition._advance_keyspace
 

@@ -1,8 +1,8 @@
 """The table of all supported Redis commands.
 
 The server looks up commands in this table, COMMAND reports it to clients, and the table in
-`docs/redis.md` is generated from it. To add a command, add it to `COMMANDS` in the module of its
-group, then update the page with the output of `as_markdown`.
+`docs/how-to/redis.md` is generated from it. To add a command, add it to `COMMANDS` in the module of
+its group, then update the page with the output of `as_markdown`.
 """
 
 from dataclasses import replace
@@ -93,7 +93,7 @@ def commands_by_name() -> dict[bytes, Command]:
 
 
 def as_markdown() -> str:
-    """Format the command table for `docs/redis.md`."""
+    """Format the command table for `docs/how-to/redis.md`."""
     lines = ["| Command | Supported | Notes |", "|---|---|---|"]
     lines += [
         f"| {command.name} | {command.support.value} | {command.summary} |"

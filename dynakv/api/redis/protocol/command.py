@@ -61,7 +61,7 @@ class CommandKind(Enum):
 
 
 class Support(Enum):
-    """The keyspaces in which a command works. The values appear in the table in `docs/redis.md`."""
+    """The keyspaces in which a command works. The values appear in the documentation."""
 
     YES = "yes"
     RAFT = "Raft only"

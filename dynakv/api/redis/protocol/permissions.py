@@ -16,7 +16,7 @@ from dynakv.core.auth.model import Permission
 
 
 class Requirement(Enum):
-    """The permission that a command needs. The values appear in `docs/authorization.md`."""
+    """The permission that a command needs. The values appear in the documentation."""
 
     NOTHING = "no login"
     LOGIN = "any user"
@@ -101,7 +101,7 @@ def list_checks(requirement: Requirement, command: Command, request: Request) ->
 
 
 def as_markdown() -> str:
-    """Format the table for `docs/authorization.md`."""
+    """Format the table for `docs/operations/authorization.md`."""
     lines = ["| Redis commands | Permission |", "|---|---|"]
     lines += [
         f"| {', '.join(names.split()).replace('|', ' ')} | {requirement.value} |"

@@ -2,7 +2,7 @@
 
 As in Riak and Garage, commands such as `join` and `leave` only stage a change, which means that
 they record it in the cluster's metadata. No data moves until `ring apply` starts all staged changes
-together. See docs/ring.md.
+together. See docs/operations/ring.md.
 """
 
 import asyncio

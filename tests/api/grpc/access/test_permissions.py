@@ -29,5 +29,5 @@ def test_only_health_checks_are_public() -> None:
 
 
 def test_the_documentation_lists_every_method() -> None:
-    page = (Path(__file__).parents[4] / "docs" / "authorization.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/operations/authorization.md").read_text()
     assert not [name for table in PERMISSIONS.values() for name in table if f"`{name}`" not in page]

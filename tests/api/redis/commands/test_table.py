@@ -11,7 +11,7 @@ from dynakv.node.messages.client import ExecuteRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
 
-DOCS = Path(__file__).resolve().parents[4] / "docs" / "redis.md"
+DOCS = Path(__file__).resolve().parents[4] / "docs/how-to/redis.md"
 
 
 def test_the_documentation_contains_the_current_command_table() -> None:
