@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dynakv.cli.demo import cluster
-from dynakv.errors import RefusedError
+from dynakv.server.ports import hold_port
 from tests.docs.pages import ROOT, Block, parse_blocks, shift_ports
 from tests.docs.terminals import STEP_TIMEOUT_S, Demo, assert_prints, python, shell
 
@@ -127,12 +127,13 @@ def starts_demo(block: Block) -> bool:
 
 
 def free_base() -> int:
-    """Return a base port for which all ports of the demo are free."""
+    """Return a base port, and reserve the ports of the demo's nodes and its spare nodes."""
     for _ in range(100):
-        base = random.choice(BASES)
-        try:
-            cluster.check_ports(cluster.make_plan(3, base, None))
-        except RefusedError:
-            continue
-        return base
+        plan = cluster.make_plan(3, random.choice(BASES), None)
+        if all(
+            hold_port(port)
+            for node in (*plan.nodes, *plan.spares)
+            for port in (node.client_port, node.peer_port, node.redis_port, node.http_port)
+        ):
+            return plan.base_port
     raise AssertionError("no free ports")

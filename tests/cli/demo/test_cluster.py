@@ -5,7 +5,7 @@ import pytest
 
 from dynakv.cli.demo import cluster
 from dynakv.errors import RefusedError, UsageError
-from dynakv.server.ports import HOST, PORTS, free_ports
+from dynakv.server.ports import HOST, PORTS, free_ports, hold_port
 
 
 def test_the_default_ports_are_those_of_three_local_nodes() -> None:
@@ -30,6 +30,11 @@ def test_base_port_0_takes_distinct_free_ports() -> None:
 def test_free_ports_are_outside_the_ephemeral_range() -> None:
     assert set(free_ports(50)) <= set(PORTS)
     assert PORTS.stop <= 32_768
+
+
+def test_a_free_port_is_not_assigned_again_before_its_server_listens() -> None:
+    (port,) = free_ports(1)
+    assert not hold_port(port)
 
 
 def test_requesting_too_many_free_ports_is_an_error() -> None:
