@@ -29,7 +29,7 @@ WORKDIR /var/lib/dynakv
 VOLUME /var/lib/dynakv
 # The ports for gRPC clients, for peers, and for HTTP and Redis if those listeners are on.
 EXPOSE 50051 50151 8081 6379
-# SIGTERM makes the node drain. See "Stopping a node" in deploy/README.md.
+# SIGTERM makes the node drain. See "Stopping a node" in docs/operations/docker.md.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=20s --retries=3 \
     CMD ["python", "/opt/dynakv/healthcheck.py"]

@@ -9,7 +9,7 @@
 #     REDISCLI_AUTH=$(cat admin.password) redis-cli --tls --cacert ca.crt --user admin ping
 #
 # The member list is used only for the first start, and must be the same on all nodes. To add nodes
-# later, see deploy/README.md.
+# later, see docs/operations/docker.md.
 #
 # Each node advertises the ports that are published on the host. A client in another container
 # cannot use those, so give it all three endpoints: n1:50051,n2:50052,n3:50053. See docs/operations/networking.md.

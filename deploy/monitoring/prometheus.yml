@@ -1,5 +1,5 @@
 # A Prometheus configuration that scrapes `dynakv demo --secure` and evaluates the alert rules. It
-# needs the files ca.crt and prometheus.password next to it; see "Monitoring" in deploy/README.md.
+# needs the files ca.crt and prometheus.password next to it; see docs/operations/monitoring.md.
 #
 # For a real cluster, list the HTTP address of every node. Use one job for each cluster, because the
 # rules and the dashboard treat all targets of a job as one cluster. The name of the job must start

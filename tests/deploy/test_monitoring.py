@@ -158,8 +158,8 @@ def running_prometheus(directory: Path, targets: list[str]) -> Iterator[Promethe
 
 
 def create_prometheus_user(demo: Prompt, directory: Path) -> None:
-    """Run the demo's `export` lines and the commands in `deploy/README.md` that make the user."""
-    text = (DEPLOY / "README.md").read_text()
+    """Run the demo's `export` lines and the commands of the monitoring page that make the user."""
+    text = (ROOT / "docs/operations/monitoring.md").read_text()
     start, end = text.index('cp "$DYNAKV_CA_FILE"'), text.index("prometheus --config.file")
     exports = [line for line in demo.output if line.startswith("export ")]
     path = f"PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH"
