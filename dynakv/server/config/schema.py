@@ -1,7 +1,7 @@
 """The settings of a node, with their types, limits and defaults.
 
 Each section class is one table of the TOML file, and `ServerConfig` combines them.
-`deploy/dynakv.toml` explains the settings for operators.
+The comment on each setting is its description in the configuration reference.
 """
 
 from pathlib import Path
@@ -49,20 +49,32 @@ WalBytes = Annotated[Int, Field(ge=1 << 20, le=limits.storage.SNAPSHOT_WAL_BYTES
 class NodeSection(Section):
     """The `[node]` table: the identity, data directory and location of this node."""
 
+    # The ID of this node, which is unique in the cluster. The default is `n1`.
     id: NodeIdText | None = None
+    # The directory for this node's data. It must be on a disk that honours fsync.
     data_dir: Path = Path("dynakv-data")
-    zone: ZoneText | None = None  # If None, these three are taken from the member list.
+    # The failure domain of this node. Replicas are spread over zones. By default, the zone, the
+    # region and the weight come from the member list.
+    zone: ZoneText | None = None
+    # The region of this node. It is only a label, and does not affect placement.
     region: ZoneText | None = None
+    # The share of the data that this node stores, relative to the other nodes. A node with the
+    # weight 0 stores nothing.
     weight: Weight | None = None
 
 
 class MemberEntry(Section):
     """One entry of the initial member list."""
 
+    # The ID of the node.
     id: NodeIdText
+    # The node's peer address, as `host:port`.
     address: AddressText
+    # See `node.zone`.
     zone: ZoneText = ""
+    # See `node.region`.
     region: ZoneText = ""
+    # See `node.weight`.
     weight: Weight = 1
 
 
@@ -72,6 +84,8 @@ class ClusterSection(Section):
     The member list must be identical on every node.
     """
 
+    # The initial members of a new cluster, as tables or in the form `n1=host:port,n2=host:port`.
+    # Without this and `join`, the node forms a cluster by itself.
     members: Annotated[
         tuple[Annotated[MemberEntry, BeforeValidator(validators.parse_member)], ...],
         NoDecode,
@@ -81,7 +95,8 @@ class ClusterSection(Section):
     join: Annotated[
         tuple[AddressText, ...], NoDecode, BeforeValidator(validators.parse_address_list)
     ] = ()
-    auto: bool = False  # Join without waiting for an operator's approval.
+    # With `join`, become a member without waiting for an operator's approval.
+    auto: bool = False
     # Distinguishes clusters that have the same initial members. Must be the same on every node.
     name: NodeIdText | None = None
     # The mode of the keyspace `default` in a new cluster. In Raft mode, it has one shard group.
@@ -91,27 +106,34 @@ class ClusterSection(Section):
 class ListenSection(Section):
     """The `[listen]` table: the addresses on which this node accepts connections."""
 
+    # The address of the gRPC API, which the Python client and the commands use.
     client: AddressText = DEFAULT_CLIENT_ADDRESS
-    # If None, the address comes from the member list, or else from the stored layout.
+    # The address for connections from other nodes. By default, it comes from the member list, or
+    # else from the data directory.
     peer: AddressText | None = None
-    redis: AddressText | None = None  # None disables the Redis API.
-    http: AddressText | None = None  # None disables the HTTP API, the metrics and the dashboard.
+    # The address of the Redis API, which is off without this setting.
+    redis: AddressText | None = None
+    # The address of the HTTP API, the metrics and the dashboard, which are off without it.
+    http: AddressText | None = None
     # The address that peers dial. It defaults to `peer`, or to the entry in the member list if
     # `peer` is less useful to them (0.0.0.0, loopback, or the IP address behind a listed host
     # name).
     advertise: AddressText | None = None
-    # The addresses that clients dial, if they differ from those above, as they do behind NAT.
+    # The address that gRPC clients dial, if it differs from `client`, as it does behind NAT.
     advertise_client: AddressText | None = None
+    # The address that Redis clients dial, if it differs from `redis`.
     advertise_redis: AddressText | None = None
+    # The address that HTTP clients dial, if it differs from `http`.
     advertise_http: AddressText | None = None
-    # The server on the `client` address. grpcio's is several times slower.
+    # The gRPC server on the `client` address. `grpcio` is slower and has no memory budget.
     grpc_engine: Literal["nghttp2", "grpcio"] = "nghttp2"
 
 
 class HttpSection(Section):
     """The `[http]` table: the names and web pages through which browsers may use the HTTP API."""
 
-    # Host names in addition to IP addresses, `localhost` and the names in this node's addresses.
+    # The names under which clients may address the node, such as that of a load balancer. IP
+    # addresses, `localhost` and the names in this node's addresses are always allowed.
     allowed_hosts: Annotated[
         tuple[Annotated[str, BeforeValidator(validators.check_host_name)], ...],
         NoDecode,
@@ -138,12 +160,16 @@ class PeersSection(Section):
 class LimitsSection(Section):
     """The `[limits]` table: limits on client requests and connections."""
 
+    # The size of the largest accepted value. Must be the same on all nodes.
     value_bytes_max: Annotated[Int, Field(ge=1, le=limits.api.VALUE_BYTES_HARD_MAX)] = (
         limits.defaults.VALUE_BYTES_MAX
     )
+    # The number of client connections on all listeners together. The node lowers it to fit its
+    # limit on open files.
     connections_max: Annotated[
         Int, Field(ge=limits.listeners.CONNECTIONS_MIN, le=limits.listeners.CONNECTIONS_HARD_MAX)
     ] = limits.defaults.CONNECTIONS_MAX
+    # The memory that client connections may hold for unanswered requests and unsent responses.
     memory_bytes_max: Annotated[
         Int, Field(ge=limits.listeners.MEMORY_BYTES_MIN, le=limits.listeners.MEMORY_BYTES_HARD_MAX)
     ] = limits.defaults.MEMORY_BYTES_MAX
@@ -152,22 +178,26 @@ class LimitsSection(Section):
 class StorageSection(Section):
     """The `[storage]` table: the storage engine, its caches and backup snapshots."""
 
-    engine: Literal["sqlite", "memory"] = "sqlite"  # With "memory", nothing is durable.
+    # `memory` is for tests and demos only, because a node that stops loses its data. Must be the
+    # same on all nodes.
+    engine: Literal["sqlite", "memory"] = "sqlite"
     # The size limit of the memory engine, which takes the place of the size of the disk.
     in_memory_bytes_max: Annotated[
         Int,
         Field(ge=limits.storage.IN_MEMORY_BYTES_MIN, le=limits.storage.IN_MEMORY_BYTES_HARD_MAX),
     ] = limits.defaults.IN_MEMORY_BYTES_MAX
 
-    # The row cache, the memtables, SQLite's page caches and the Raft logs together.
+    # The memory for the row cache, the memtables, SQLite's page caches and the Raft logs together.
     data_memory_bytes_max: Annotated[
         Int, Field(ge=limits.memory.DATA_BYTES_MIN, le=limits.memory.DATA_BYTES_HARD_MAX)
     ] = limits.defaults.DATA_MEMORY_BYTES_MAX
-    # Nodes can share this directory, because each uses `<node id>/snapshots` inside it.
-    # The default is `snapshots` in the data directory.
+    # The directory for node snapshots. Nodes can share it, because each uses `<node id>/snapshots`
+    # inside it. The default is `snapshots` in the data directory.
     snapshots_dir: Path | None = None
+    # The size to which SQLite's WAL may grow during a snapshot before the node aborts the snapshot.
     snapshot_wal_bytes_max: WalBytes = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
-    # The shortest time between two salvages without an operator. 0 allows any number of them.
+    # A node salvages a corrupt database by itself, but waits for an operator if it finds corruption
+    # again within this time. 0 allows any number of salvages.
     salvage_interval_ms_min: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = (
         limits.defaults.SALVAGE_INTERVAL_MS_MIN
     )
@@ -181,67 +211,90 @@ class StorageSection(Section):
 class TimingSection(Section):
     """The `[timing]` table: timeouts and intervals, in milliseconds."""
 
+    # The timeout of a request that has no deadline of its own.
     request_timeout_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.REQUEST_TIMEOUT_MS
     )
+    # The interval between heartbeats to peers.
     heartbeat_interval_ms: Annotated[Int, Field(ge=10, le=60_000)] = (
         limits.defaults.HEARTBEAT_INTERVAL_MS
     )
+    # A peer that has been silent for this long is considered down.
     suspect_timeout_ms: Annotated[Int, Field(ge=20, le=600_000)] = (
         limits.defaults.SUSPECT_TIMEOUT_MS
     )
+    # The maximum clock offset between nodes. Timestamps that are further in the future are
+    # rejected. Must be the same on all nodes.
     clock_offset_ms_max: Annotated[Int, Field(ge=1, le=60_000)] = (
         limits.defaults.CLOCK_OFFSET_MS_MAX
     )
+    # A read that is still incomplete after this time is also sent to the remaining replicas.
     hedge_delay_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.HEDGE_DELAY_MS
     )
+    # A request that takes at least this long is logged as `slow_request`. 0 turns that off.
     slow_request_ms: Annotated[Int, Field(ge=0, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.SLOW_REQUEST_MS
     )
-    # A member that was down for longer than this while the others ran must rebuild its data. The
-    # rebuild begins `recover_after_ms` after it starts.
+    # A node that was down for longer than this while the others ran rebuilds its data from them.
     downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = (
         limits.defaults.DOWNTIME_MS_MAX
     )
+    # A node that has lost data waits this long after its start before it recovers from other
+    # replicas. Must be at least one second longer than the longest deadline that any client uses.
     recover_after_ms: Annotated[Int, Field(ge=100, le=600_000)] = limits.defaults.RECOVERY_DELAY_MS
 
 
 class HintsSection(Section):
     """The `[hints]` table: hinted handoff for unreachable peers. `bytes_max = 0` disables it."""
 
+    # The total size of the hints that this node stores for one peer.
     bytes_max: Annotated[Int, Field(ge=0, le=limits.repair.HINT_BYTES_HARD_MAX)] = (
         limits.defaults.HINT_BYTES_MAX
     )
+    # The age at which a hint is discarded. Anti-entropy then repairs the write.
     age_ms: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = limits.defaults.HINT_AGE_MS
+    # The pause between pages during hint delivery. A longer one leaves more capacity for clients.
     pause_ms: Annotated[Int, Field(ge=1, le=60_000)] = limits.defaults.HINT_PAUSE_MS
 
 
 class GCSection(Section):
     """The `[gc]` table: purging of deleted and expired records. `interval_ms = 0` disables it."""
 
+    # The minimum age of a record before it is purged. Must be the same on all nodes.
     grace_ms: Annotated[Int, Field(ge=100, le=limits.api.TTL_MS_MAX)] = limits.defaults.GC_GRACE_MS
+    # The interval between GC runs for each shard group. Must be the same on all nodes.
     interval_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = (
         limits.defaults.GC_INTERVAL_MS
     )
+    # The pause between two pages of records.
     pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.defaults.GC_PAUSE_MS
 
 
 class RepairSection(Section):
     """The `[repair]` table: background anti-entropy repair and scrubbing."""
 
+    # Run anti-entropy repair on a schedule.
     enabled: bool = True
+    # The interval between two anti-entropy exchanges with the same peer.
     interval_ms: Annotated[Int, Field(ge=1_000, le=limits.defaults.SCRUB_INTERVAL_MS)] = (
         limits.defaults.REPAIR_INTERVAL_MS
     )
+    # The pause between the pages of a repair session.
     pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.defaults.REPAIR_PAUSE_MS
+    # The percentage of time that each session may use while the node serves clients. A higher value
+    # also moves data faster during a ring change.
     duty_cycle_percent: Annotated[Int, Field(ge=1, le=100)] = (
         limits.defaults.REPAIR_DUTY_CYCLE_PERCENT
     )
+    # The number of concurrent repair sessions.
     sessions: Annotated[Int, Field(ge=1, le=64)] = limits.defaults.REPAIR_SESSIONS
+    # The Merkle tree of a shard group is checkpointed when the group has had no write for this
+    # long.
     merkle_checkpoint_delay_ms: Annotated[Int, Field(ge=100, le=3_600_000)] = (
         limits.defaults.MERKLE_CHECKPOINT_DELAY_MS
     )
+    # The node reads and verifies every row once in this interval.
     scrub_interval_ms: Annotated[
         Int, Field(ge=1_000, le=12 * limits.defaults.SCRUB_INTERVAL_MS)
     ] = limits.defaults.SCRUB_INTERVAL_MS
@@ -250,13 +303,14 @@ class RepairSection(Section):
 class LogSection(Section):
     """The `[log]` table: the node's log on stderr. SIGHUP reloads it."""
 
+    # The lowest level that the node logs.
     level: Literal["info", "warning", "error"] = "info"
 
 
 class TracingSection(Section):
     """The `[tracing]` table: the export of traces to an OpenTelemetry collector."""
 
-    # The base URL of an OTLP/HTTP receiver. None disables tracing.
+    # The base URL of a collector that receives OTLP over HTTP. Tracing is off without it.
     endpoint: Annotated[str, BeforeValidator(validators.check_http_url)] | None = None
     # The share of the requests without a trace context that start a trace.
     sample_ratio: Annotated[float, Field(ge=0, le=1)] = limits.defaults.TRACE_SAMPLE_RATIO
@@ -265,14 +319,21 @@ class TracingSection(Section):
 class KeyspaceEntry(Section):
     """One `[[keyspaces]]` table: an initial keyspace of a new cluster."""
 
+    # The name of the keyspace.
     name: KeyspaceName
+    # A leaderless keyspace uses quorums, and a Raft keyspace is linearizable.
     mode: Annotated[Mode, BeforeValidator(validators.check_mode)] = Mode.LEADERLESS
+    # The replication factor.
     replicas: Annotated[Int, Field(ge=1, le=limits.topology.REPLICAS_MAX)] = 3
-    # The default is 16 in Raft mode.
+    # The number of shard groups, which is a power of two. The default is 16 in Raft mode.
     groups: Annotated[Int, BeforeValidator(validators.check_groups)] = 256
+    # Place keys with the same `{tag}` in the same shard group.
     hash_tags: bool = False
+    # The consistency level of requests that do not name one.
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
+    # The TTL of a write that has none. With 0, such keys do not expire.
     default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = 0
+    # The database number for the Redis command SELECT.
     redis_db: Annotated[Int, Field(ge=0, le=limits.topology.REDIS_DB_MAX)] | None = None
 
 

@@ -23,10 +23,14 @@ class TlsSection(Section):
 
     # A directory from `dynakv cert`. It supplies the three files below unless they are set.
     certs_dir: Path | None = None
-    ca_file: Path | None = None  # The CAs that sign the certificates of nodes and clients.
+    # A PEM file with the CAs that sign the certificates of nodes and clients.
+    ca_file: Path | None = None
+    # A PEM file with this node's certificate.
     cert_file: Path | None = None
+    # A PEM file with the private key of that certificate.
     key_file: Path | None = None
-    require_client_certificate: bool = False  # Otherwise clients may connect without one.
+    # Reject clients that have no certificate. Peers always need one.
+    require_client_certificate: bool = False
     # The IDs of removed or compromised nodes, whose certificates are rejected.
     revoked_nodes: Annotated[
         tuple[Annotated[str, BeforeValidator(validators.check_node_id)], ...],
@@ -52,28 +56,37 @@ class TlsSection(Section):
 class AuthSection(Section):
     """The `[auth]` table: authentication and authorization of clients."""
 
+    # Require clients to log in, and check their permissions. Enable it on all nodes.
     enabled: bool = False
-    # The password of the user `admin`. It is read only while the cluster has no users.
+    # A file with the first password of the user `admin`. It is read only while the cluster has no
+    # users.
     admin_password_file: Path | None = None
-    admin_password: SecretStr | None = None  # The same password, usually from the environment.
-    # The cost of argon2id for new passwords.
+    # That password itself, usually from the environment, as an alternative to the file.
+    admin_password: SecretStr | None = None
+    # The memory cost of argon2id for new passwords.
     password_memory_kib: Annotated[
         Int,
         Field(
             ge=limits.security.PASSWORD_MEMORY_KIB_MIN, le=limits.security.PASSWORD_MEMORY_KIB_MAX
         ),
     ] = limits.security.PASSWORD_MEMORY_KIB
+    # The number of iterations of argon2id for new passwords.
     password_iterations: Annotated[Int, Field(ge=1, le=limits.security.PASSWORD_ITERATIONS_MAX)] = (
         limits.security.PASSWORD_ITERATIONS
     )
+    # The lifetime of the tokens that the cluster issues.
     token_lifetime_ms: Annotated[
         Int,
         Field(ge=limits.security.TOKEN_LIFETIME_MS_MIN, le=limits.security.TOKEN_LIFETIME_MS_MAX),
     ] = limits.security.TOKEN_LIFETIME_MS
-    # An external issuer of tokens. The first three settings are needed together.
+    # The URL of the public keys of an external token issuer, which can then log in as any user. It
+    # needs `jwt_issuer` and `jwt_audience`.
     jwks_url: Annotated[str, BeforeValidator(validators.check_jwks_url)] | None = None
+    # The `iss` claim that external tokens must have.
     jwt_issuer: str | None = None
+    # The `aud` claim that external tokens must have.
     jwt_audience: str | None = None
+    # The algorithm with which external tokens must be signed.
     jwt_algorithm: JwtAlgorithm = "RS256"
 
     @property
@@ -97,19 +110,22 @@ class AuthSection(Section):
 class AuditSection(Section):
     """The `[audit]` table: the log of logins, denials and administrative changes."""
 
-    file: Path | None = None  # None disables the audit log.
+    # The path of the audit log, which is off without this setting.
+    file: Path | None = None
     # The keyspaces whose reads and writes are recorded too, in a second file.
     keyspaces: Annotated[
         tuple[Annotated[str, BeforeValidator(validators.check_keyspace_name)], ...],
         NoDecode,
         BeforeValidator(validators.parse_address_list),
     ] = ()
+    # The size at which the node rotates the file.
     file_bytes_max: Annotated[
         Int,
         Field(
             ge=limits.security.AUDIT_FILE_BYTES_MIN, le=limits.security.AUDIT_FILE_BYTES_HARD_MAX
         ),
     ] = limits.security.AUDIT_FILE_BYTES_MAX
+    # The number of rotated files that the node keeps.
     backups: Annotated[Int, Field(ge=1, le=limits.security.AUDIT_BACKUPS_MAX)] = (
         limits.security.AUDIT_BACKUPS
     )
@@ -118,4 +134,6 @@ class AuditSection(Section):
 class EncryptionSection(Section):
     """The `[encryption]` table: encryption at rest, which is on if there is a master key."""
 
+    # The file from `dynakv encryption create-key`. It must be outside the data directory. Without
+    # this file, encrypted data cannot be read.
     master_key_file: Path | None = None
