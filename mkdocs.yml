@@ -95,6 +95,9 @@ nav:
       - reference/changelog.md
   - Internals:
       - internals/architecture.md
+      - internals/raft.md
+      - internals/rebalancing.md
       - internals/gossip.md
+      - internals/verification.md
       - internals/simulator.md
       - internals/contributing.md

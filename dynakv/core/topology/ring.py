@@ -13,7 +13,7 @@ If the groups are already placed, as few replicas as possible move. Existing rep
 the zones allow it, and the walk fills the gaps. A node that is below its share, such as a new one,
 then takes groups from the most loaded nodes, starting with the groups closest to its own vnodes.
 Without an existing placement this reduces to the plain walk, so the first placement and later
-changes use the same code. `docs/operations/ring.md` has measurements of balance and data movement.
+changes use the same code. `docs/internals/rebalancing.md` measures balance and data movement.
 
 The result is only a proposal. The layout stores the replicas of every group, so two versions of
 this code can never disagree about where a record is stored.

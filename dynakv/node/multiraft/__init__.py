@@ -2,7 +2,7 @@
 
 Each shard group (token range) of a Raft keyspace is one Raft group. `core/raft/` implements the
 protocol and `core/statemachine/` applies the commands. This package connects both to the disk, the
-peers and the clients. `docs/concepts/raft.md` describes the design.
+peers and the clients. `docs/internals/raft.md` describes the design.
 
 Read `service.py` first, then `host.py` and `group.py`.
 

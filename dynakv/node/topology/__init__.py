@@ -3,7 +3,7 @@
 The *layout* lists the cluster's members, its keyspaces and the replicas of every shard group. Each
 version has an *epoch*. `core/topology/` computes new layouts, and this package puts them into
 effect. The *meta group* is the Raft group that commits layouts, and its leader is the *meta
-leader*. `docs/operations/ring.md` describes the design.
+leader*. `docs/internals/rebalancing.md` describes the design.
 
 Read `changes.py` first, and then `sync.py`.
 

@@ -1,4 +1,4 @@
-"""Run etcd's Raft scenarios, and our own in the same format. See docs/concepts/raft.md.
+"""Run etcd's Raft scenarios, and our own in the same format. See docs/internals/raft.md.
 
 The output of `quorum` and `confchange` scenarios must match byte for byte. `interaction` scenarios
 are compared without etcd's log lines, which describe its implementation and not its behaviour.
