@@ -23,33 +23,54 @@ _sym_db = _symbol_database.Default()
 
 
 from dynakv.v1 import auth_pb2 as dynakv_dot_v1_dot_auth__pb2
+from dynakv.v1 import keyspaces_pb2 as dynakv_dot_v1_dot_keyspaces__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16\x64ynakv/v1/backup.proto\x12\tdynakv.v1\x1a\x14\x64ynakv/v1/auth.proto\"k\n\x0c\x42\x61\x63kupRecord\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x12\n\nstamp_time\x18\x03 \x01(\x06\x12\x14\n\x0cstamp_writer\x18\x04 \x01(\x06\x12\x15\n\rexpires_at_ms\x18\x05 \x01(\x04\"@\n\nBackupUser\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x15\n\rpassword_hash\x18\x03 \x01(\t\"V\n\x0e\x42\x61\x63kupAccounts\x12$\n\x05users\x18\x01 \x03(\x0b\x32\x15.dynakv.v1.BackupUser\x12\x1e\n\x05roles\x18\x02 \x03(\x0b\x32\x0f.dynakv.v1.Role\"H\n\x12\x45xportGroupRequest\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\r\n\x05group\x18\x02 \x01(\r\x12\x0e\n\x06\x63ursor\x18\x03 \x01(\x0c\"{\n\x13\x45xportGroupResponse\x12(\n\x07records\x18\x01 \x03(\x0b\x32\x17.dynakv.v1.BackupRecord\x12\x13\n\x0bnext_cursor\x18\x02 \x01(\x0c\x12\x12\n\nraft_index\x18\x03 \x01(\x04\x12\x11\n\tview_lost\x18\x04 \x01(\x08\"\x17\n\x15\x45xportAccountsRequest\"E\n\x16\x45xportAccountsResponse\x12+\n\x08\x61\x63\x63ounts\x18\x01 \x01(\x0b\x32\x19.dynakv.v1.BackupAccounts\"7\n\x13RecordBackupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nstarted_ms\x18\x02 \x01(\x04\"\x16\n\x14RecordBackupResponse2\xfe\x01\n\x06\x42\x61\x63kup\x12L\n\x0b\x45xportGroup\x12\x1d.dynakv.v1.ExportGroupRequest\x1a\x1e.dynakv.v1.ExportGroupResponse\x12U\n\x0e\x45xportAccounts\x12 .dynakv.v1.ExportAccountsRequest\x1a!.dynakv.v1.ExportAccountsResponse\x12O\n\x0cRecordBackup\x12\x1e.dynakv.v1.RecordBackupRequest\x1a\x1f.dynakv.v1.RecordBackupResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16\x64ynakv/v1/backup.proto\x12\tdynakv.v1\x1a\x14\x64ynakv/v1/auth.proto\x1a\x19\x64ynakv/v1/keyspaces.proto\"k\n\x0c\x42\x61\x63kupRecord\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x12\n\nstamp_time\x18\x03 \x01(\x06\x12\x14\n\x0cstamp_writer\x18\x04 \x01(\x06\x12\x15\n\rexpires_at_ms\x18\x05 \x01(\x04\"@\n\nBackupUser\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x15\n\rpassword_hash\x18\x03 \x01(\t\"V\n\x0e\x42\x61\x63kupAccounts\x12$\n\x05users\x18\x01 \x03(\x0b\x32\x15.dynakv.v1.BackupUser\x12\x1e\n\x05roles\x18\x02 \x03(\x0b\x32\x0f.dynakv.v1.Role\"H\n\x12\x45xportGroupRequest\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\r\n\x05group\x18\x02 \x01(\r\x12\x0e\n\x06\x63ursor\x18\x03 \x01(\x0c\"{\n\x13\x45xportGroupResponse\x12(\n\x07records\x18\x01 \x03(\x0b\x32\x17.dynakv.v1.BackupRecord\x12\x13\n\x0bnext_cursor\x18\x02 \x01(\x0c\x12\x12\n\nraft_index\x18\x03 \x01(\x04\x12\x11\n\tview_lost\x18\x04 \x01(\x08\"\x17\n\x15\x45xportAccountsRequest\"E\n\x16\x45xportAccountsResponse\x12+\n\x08\x61\x63\x63ounts\x18\x01 \x01(\x0b\x32\x19.dynakv.v1.BackupAccounts\"7\n\x13RecordBackupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nstarted_ms\x18\x02 \x01(\x04\"\x16\n\x14RecordBackupResponse\"j\n\x13\x42\x65ginRestoreRequest\x12\x32\n\x08keyspace\x18\x01 \x01(\x0b\x32 .dynakv.v1.CreateKeyspaceRequest\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"?\n\x14\x42\x65ginRestoreResponse\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\x12\n\ncheckpoint\x18\x02 \x01(\x04\"V\n\x15RestoreRecordsRequest\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12(\n\x07records\x18\x02 \x03(\x0b\x32\x17.dynakv.v1.BackupRecord\"\x18\n\x16RestoreRecordsResponse\"C\n\x18\x43heckpointRestoreRequest\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\x12\n\ncheckpoint\x18\x02 \x01(\x04\"\x1b\n\x19\x43heckpointRestoreResponse\"<\n\x14\x46inishRestoreRequest\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x06\x12\x0f\n\x07replace\x18\x02 \x01(\x08\";\n\x15\x46inishRestoreResponse\x12\x15\n\x08redis_db\x18\x01 \x01(\rH\x00\x88\x01\x01\x42\x0b\n\t_redis_db\"E\n\x16RestoreAccountsRequest\x12+\n\x08\x61\x63\x63ounts\x18\x01 \x01(\x0b\x32\x19.dynakv.v1.BackupAccounts\",\n\x17RestoreAccountsResponse\x12\x11\n\tkept_user\x18\x01 \x01(\t2\xb4\x05\n\x06\x42\x61\x63kup\x12L\n\x0b\x45xportGroup\x12\x1d.dynakv.v1.ExportGroupRequest\x1a\x1e.dynakv.v1.ExportGroupResponse\x12U\n\x0e\x45xportAccounts\x12 .dynakv.v1.ExportAccountsRequest\x1a!.dynakv.v1.ExportAccountsResponse\x12O\n\x0cRecordBackup\x12\x1e.dynakv.v1.RecordBackupRequest\x1a\x1f.dynakv.v1.RecordBackupResponse\x12O\n\x0c\x42\x65ginRestore\x12\x1e.dynakv.v1.BeginRestoreRequest\x1a\x1f.dynakv.v1.BeginRestoreResponse\x12U\n\x0eRestoreRecords\x12 .dynakv.v1.RestoreRecordsRequest\x1a!.dynakv.v1.RestoreRecordsResponse\x12^\n\x11\x43heckpointRestore\x12#.dynakv.v1.CheckpointRestoreRequest\x1a$.dynakv.v1.CheckpointRestoreResponse\x12R\n\rFinishRestore\x12\x1f.dynakv.v1.FinishRestoreRequest\x1a .dynakv.v1.FinishRestoreResponse\x12X\n\x0fRestoreAccounts\x12!.dynakv.v1.RestoreAccountsRequest\x1a\".dynakv.v1.RestoreAccountsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynakv.v1.backup_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_BACKUPRECORD']._serialized_start=59
-  _globals['_BACKUPRECORD']._serialized_end=166
-  _globals['_BACKUPUSER']._serialized_start=168
-  _globals['_BACKUPUSER']._serialized_end=232
-  _globals['_BACKUPACCOUNTS']._serialized_start=234
-  _globals['_BACKUPACCOUNTS']._serialized_end=320
-  _globals['_EXPORTGROUPREQUEST']._serialized_start=322
-  _globals['_EXPORTGROUPREQUEST']._serialized_end=394
-  _globals['_EXPORTGROUPRESPONSE']._serialized_start=396
-  _globals['_EXPORTGROUPRESPONSE']._serialized_end=519
-  _globals['_EXPORTACCOUNTSREQUEST']._serialized_start=521
-  _globals['_EXPORTACCOUNTSREQUEST']._serialized_end=544
-  _globals['_EXPORTACCOUNTSRESPONSE']._serialized_start=546
-  _globals['_EXPORTACCOUNTSRESPONSE']._serialized_end=615
-  _globals['_RECORDBACKUPREQUEST']._serialized_start=617
-  _globals['_RECORDBACKUPREQUEST']._serialized_end=672
-  _globals['_RECORDBACKUPRESPONSE']._serialized_start=674
-  _globals['_RECORDBACKUPRESPONSE']._serialized_end=696
-  _globals['_BACKUP']._serialized_start=699
-  _globals['_BACKUP']._serialized_end=953
+  _globals['_BACKUPRECORD']._serialized_start=86
+  _globals['_BACKUPRECORD']._serialized_end=193
+  _globals['_BACKUPUSER']._serialized_start=195
+  _globals['_BACKUPUSER']._serialized_end=259
+  _globals['_BACKUPACCOUNTS']._serialized_start=261
+  _globals['_BACKUPACCOUNTS']._serialized_end=347
+  _globals['_EXPORTGROUPREQUEST']._serialized_start=349
+  _globals['_EXPORTGROUPREQUEST']._serialized_end=421
+  _globals['_EXPORTGROUPRESPONSE']._serialized_start=423
+  _globals['_EXPORTGROUPRESPONSE']._serialized_end=546
+  _globals['_EXPORTACCOUNTSREQUEST']._serialized_start=548
+  _globals['_EXPORTACCOUNTSREQUEST']._serialized_end=571
+  _globals['_EXPORTACCOUNTSRESPONSE']._serialized_start=573
+  _globals['_EXPORTACCOUNTSRESPONSE']._serialized_end=642
+  _globals['_RECORDBACKUPREQUEST']._serialized_start=644
+  _globals['_RECORDBACKUPREQUEST']._serialized_end=699
+  _globals['_RECORDBACKUPRESPONSE']._serialized_start=701
+  _globals['_RECORDBACKUPRESPONSE']._serialized_end=723
+  _globals['_BEGINRESTOREREQUEST']._serialized_start=725
+  _globals['_BEGINRESTOREREQUEST']._serialized_end=831
+  _globals['_BEGINRESTORERESPONSE']._serialized_start=833
+  _globals['_BEGINRESTORERESPONSE']._serialized_end=896
+  _globals['_RESTORERECORDSREQUEST']._serialized_start=898
+  _globals['_RESTORERECORDSREQUEST']._serialized_end=984
+  _globals['_RESTORERECORDSRESPONSE']._serialized_start=986
+  _globals['_RESTORERECORDSRESPONSE']._serialized_end=1010
+  _globals['_CHECKPOINTRESTOREREQUEST']._serialized_start=1012
+  _globals['_CHECKPOINTRESTOREREQUEST']._serialized_end=1079
+  _globals['_CHECKPOINTRESTORERESPONSE']._serialized_start=1081
+  _globals['_CHECKPOINTRESTORERESPONSE']._serialized_end=1108
+  _globals['_FINISHRESTOREREQUEST']._serialized_start=1110
+  _globals['_FINISHRESTOREREQUEST']._serialized_end=1170
+  _globals['_FINISHRESTORERESPONSE']._serialized_start=1172
+  _globals['_FINISHRESTORERESPONSE']._serialized_end=1231
+  _globals['_RESTOREACCOUNTSREQUEST']._serialized_start=1233
+  _globals['_RESTOREACCOUNTSREQUEST']._serialized_end=1302
+  _globals['_RESTOREACCOUNTSRESPONSE']._serialized_start=1304
+  _globals['_RESTOREACCOUNTSRESPONSE']._serialized_end=1348
+  _globals['_BACKUP']._serialized_start=1351
+  _globals['_BACKUP']._serialized_end=2043
 # @@protoc_insertion_point(module_scope)

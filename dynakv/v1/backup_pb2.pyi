@@ -1,4 +1,5 @@
 from dynakv.v1 import auth_pb2 as _auth_pb2
+from dynakv.v1 import keyspaces_pb2 as _keyspaces_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -82,3 +83,71 @@ class RecordBackupRequest(_message.Message):
 class RecordBackupResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class BeginRestoreRequest(_message.Message):
+    __slots__ = ("keyspace", "source", "replace")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    keyspace: _keyspaces_pb2.CreateKeyspaceRequest
+    source: str
+    replace: bool
+    def __init__(self, keyspace: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., source: _Optional[str] = ..., replace: bool = ...) -> None: ...
+
+class BeginRestoreResponse(_message.Message):
+    __slots__ = ("keyspace_id", "checkpoint")
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    keyspace_id: int
+    checkpoint: int
+    def __init__(self, keyspace_id: _Optional[int] = ..., checkpoint: _Optional[int] = ...) -> None: ...
+
+class RestoreRecordsRequest(_message.Message):
+    __slots__ = ("keyspace_id", "records")
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    keyspace_id: int
+    records: _containers.RepeatedCompositeFieldContainer[BackupRecord]
+    def __init__(self, keyspace_id: _Optional[int] = ..., records: _Optional[_Iterable[_Union[BackupRecord, _Mapping]]] = ...) -> None: ...
+
+class RestoreRecordsResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class CheckpointRestoreRequest(_message.Message):
+    __slots__ = ("keyspace_id", "checkpoint")
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    keyspace_id: int
+    checkpoint: int
+    def __init__(self, keyspace_id: _Optional[int] = ..., checkpoint: _Optional[int] = ...) -> None: ...
+
+class CheckpointRestoreResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class FinishRestoreRequest(_message.Message):
+    __slots__ = ("keyspace_id", "replace")
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    keyspace_id: int
+    replace: bool
+    def __init__(self, keyspace_id: _Optional[int] = ..., replace: bool = ...) -> None: ...
+
+class FinishRestoreResponse(_message.Message):
+    __slots__ = ("redis_db",)
+    REDIS_DB_FIELD_NUMBER: _ClassVar[int]
+    redis_db: int
+    def __init__(self, redis_db: _Optional[int] = ...) -> None: ...
+
+class RestoreAccountsRequest(_message.Message):
+    __slots__ = ("accounts",)
+    ACCOUNTS_FIELD_NUMBER: _ClassVar[int]
+    accounts: BackupAccounts
+    def __init__(self, accounts: _Optional[_Union[BackupAccounts, _Mapping]] = ...) -> None: ...
+
+class RestoreAccountsResponse(_message.Message):
+    __slots__ = ("kept_user",)
+    KEPT_USER_FIELD_NUMBER: _ClassVar[int]
+    kept_user: str
+    def __init__(self, kept_user: _Optional[str] = ...) -> None: ...

@@ -50,6 +50,31 @@ class BackupStub(object):
                 request_serializer=dynakv_dot_v1_dot_backup__pb2.RecordBackupRequest.SerializeToString,
                 response_deserializer=dynakv_dot_v1_dot_backup__pb2.RecordBackupResponse.FromString,
                 _registered_method=True)
+        self.BeginRestore = channel.unary_unary(
+                '/dynakv.v1.Backup/BeginRestore',
+                request_serializer=dynakv_dot_v1_dot_backup__pb2.BeginRestoreRequest.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_backup__pb2.BeginRestoreResponse.FromString,
+                _registered_method=True)
+        self.RestoreRecords = channel.unary_unary(
+                '/dynakv.v1.Backup/RestoreRecords',
+                request_serializer=dynakv_dot_v1_dot_backup__pb2.RestoreRecordsRequest.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_backup__pb2.RestoreRecordsResponse.FromString,
+                _registered_method=True)
+        self.CheckpointRestore = channel.unary_unary(
+                '/dynakv.v1.Backup/CheckpointRestore',
+                request_serializer=dynakv_dot_v1_dot_backup__pb2.CheckpointRestoreRequest.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_backup__pb2.CheckpointRestoreResponse.FromString,
+                _registered_method=True)
+        self.FinishRestore = channel.unary_unary(
+                '/dynakv.v1.Backup/FinishRestore',
+                request_serializer=dynakv_dot_v1_dot_backup__pb2.FinishRestoreRequest.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_backup__pb2.FinishRestoreResponse.FromString,
+                _registered_method=True)
+        self.RestoreAccounts = channel.unary_unary(
+                '/dynakv.v1.Backup/RestoreAccounts',
+                request_serializer=dynakv_dot_v1_dot_backup__pb2.RestoreAccountsRequest.SerializeToString,
+                response_deserializer=dynakv_dot_v1_dot_backup__pb2.RestoreAccountsResponse.FromString,
+                _registered_method=True)
 
 
 class BackupServicer(object):
@@ -77,6 +102,41 @@ class BackupServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BeginRestore(self, request, context):
+        """Creates the staging keyspace of a restore, or returns the one that an earlier call created.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreRecords(self, request, context):
+        """Writes one page of records to a staging keyspace, with their stamps and expiry times.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckpointRestore(self, request, context):
+        """Stores the progress of a restore, so that an interrupted restore can resume.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FinishRestore(self, request, context):
+        """Atomically gives a staging keyspace its final name. Clients can then use it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreAccounts(self, request, context):
+        """Creates or overwrites users and roles. It keeps all others, and the calling user.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -94,6 +154,31 @@ def add_BackupServicer_to_server(servicer, server):
                     servicer.RecordBackup,
                     request_deserializer=dynakv_dot_v1_dot_backup__pb2.RecordBackupRequest.FromString,
                     response_serializer=dynakv_dot_v1_dot_backup__pb2.RecordBackupResponse.SerializeToString,
+            ),
+            'BeginRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.BeginRestore,
+                    request_deserializer=dynakv_dot_v1_dot_backup__pb2.BeginRestoreRequest.FromString,
+                    response_serializer=dynakv_dot_v1_dot_backup__pb2.BeginRestoreResponse.SerializeToString,
+            ),
+            'RestoreRecords': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreRecords,
+                    request_deserializer=dynakv_dot_v1_dot_backup__pb2.RestoreRecordsRequest.FromString,
+                    response_serializer=dynakv_dot_v1_dot_backup__pb2.RestoreRecordsResponse.SerializeToString,
+            ),
+            'CheckpointRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckpointRestore,
+                    request_deserializer=dynakv_dot_v1_dot_backup__pb2.CheckpointRestoreRequest.FromString,
+                    response_serializer=dynakv_dot_v1_dot_backup__pb2.CheckpointRestoreResponse.SerializeToString,
+            ),
+            'FinishRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.FinishRestore,
+                    request_deserializer=dynakv_dot_v1_dot_backup__pb2.FinishRestoreRequest.FromString,
+                    response_serializer=dynakv_dot_v1_dot_backup__pb2.FinishRestoreResponse.SerializeToString,
+            ),
+            'RestoreAccounts': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreAccounts,
+                    request_deserializer=dynakv_dot_v1_dot_backup__pb2.RestoreAccountsRequest.FromString,
+                    response_serializer=dynakv_dot_v1_dot_backup__pb2.RestoreAccountsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -178,6 +263,141 @@ class Backup(object):
             '/dynakv.v1.Backup/RecordBackup',
             dynakv_dot_v1_dot_backup__pb2.RecordBackupRequest.SerializeToString,
             dynakv_dot_v1_dot_backup__pb2.RecordBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BeginRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynakv.v1.Backup/BeginRestore',
+            dynakv_dot_v1_dot_backup__pb2.BeginRestoreRequest.SerializeToString,
+            dynakv_dot_v1_dot_backup__pb2.BeginRestoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreRecords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynakv.v1.Backup/RestoreRecords',
+            dynakv_dot_v1_dot_backup__pb2.RestoreRecordsRequest.SerializeToString,
+            dynakv_dot_v1_dot_backup__pb2.RestoreRecordsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckpointRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynakv.v1.Backup/CheckpointRestore',
+            dynakv_dot_v1_dot_backup__pb2.CheckpointRestoreRequest.SerializeToString,
+            dynakv_dot_v1_dot_backup__pb2.CheckpointRestoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FinishRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynakv.v1.Backup/FinishRestore',
+            dynakv_dot_v1_dot_backup__pb2.FinishRestoreRequest.SerializeToString,
+            dynakv_dot_v1_dot_backup__pb2.FinishRestoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreAccounts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dynakv.v1.Backup/RestoreAccounts',
+            dynakv_dot_v1_dot_backup__pb2.RestoreAccountsRequest.SerializeToString,
+            dynakv_dot_v1_dot_backup__pb2.RestoreAccountsResponse.FromString,
             options,
             channel_credentials,
             insecure,
