@@ -19,13 +19,15 @@ class NodeReply(Struct, frozen=True):
     state: GetRingStateResponse | None = None
     status: GetNodeStatusResponse | None = None
     probe_ms: float | None = None  # Round-trip time of GetNodeStatus on an open connection.
-    raft: ListRaftGroupsResponse | None = None  # Requested only if the cluster has a Raft keyspace.
+    raft: ListRaftGroupsResponse | None = None
     error: str = ""  # The reason why a response is missing.
+    needs_raft: bool = False  # `raft` is requested even if the cluster has no Raft keyspace.
 
     @property
     def complete(self) -> bool:
         """True if the node responded to all calls."""
-        return self.status is not None and (self.raft is not None or not has_raft(self.state))
+        needs_raft = self.needs_raft or has_raft(self.state)
+        return self.status is not None and (self.raft is not None or not needs_raft)
 
 
 class ClusterReplies(Struct, frozen=True):

@@ -26,7 +26,7 @@ from dynakv.errors import (
     UnreachableError,
     UsageError,
 )
-from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply, has_raft
+from dynakv.reports.replies import NOT_A_CLIENT_PORT, ClusterReplies, NodeReply
 from dynakv.v1.node_status_pb2 import InspectKeyResponse
 from dynakv.v1.raft_pb2 import ListRaftGroupsRequest
 from dynakv.v1.ring_pb2 import MEMBER_STATE_UP, GetRingStateResponse
@@ -39,13 +39,18 @@ T = TypeVar("T")
 
 
 async def query_cluster(
-    endpoints: Sequence[str], timeout_ms: int = DEFAULT_TIMEOUT_MS, busy_timeout_ms: int = 0
+    endpoints: Sequence[str],
+    timeout_ms: int = DEFAULT_TIMEOUT_MS,
+    busy_timeout_ms: int = 0,
+    *,
+    with_meta_group: bool = False,
 ) -> ClusterReplies:
     """Discover the nodes behind `endpoints`, and fetch the ring state and status of each.
 
     Return as soon as every known node has responded, or after `timeout_ms`. A higher
     `busy_timeout_ms` applies instead while a missing node may only be busy: some node reports it as
     up, or no node has responded yet. Failures of nodes are recorded in `NodeReply.error`.
+    The Raft groups are fetched if there is a Raft keyspace, or if `with_meta_group` is true.
     """
     _check_credentials(endpoints)
     timeout_ms = formats.request_timeout_ms(timeout_ms)
@@ -64,6 +69,7 @@ async def query_cluster(
                         replies,
                         errors,
                         start_queries,
+                        with_meta_group=with_meta_group,
                     )
                 )
 
@@ -245,6 +251,8 @@ async def _query_node(
     replies: dict[str, NodeReply],
     errors: list[DynaKVError],
     on_addresses: Callable[[Iterable[str], int], None],
+    *,
+    with_meta_group: bool,
 ) -> None:
     """Query one address. Store each response in `replies` at once, in case a later call hangs.
 
@@ -259,8 +267,9 @@ async def _query_node(
             started = time.perf_counter()
             status = await connection.node_status(timeout_ms)
             probe_ms = (time.perf_counter() - started) * 1000
-            reply = replies[address] = NodeReply(state, status, probe_ms)
-            if has_raft(state):
+            reply = NodeReply(state, status, probe_ms, needs_raft=with_meta_group)
+            replies[address] = reply
+            if not reply.complete:
                 groups = ListRaftGroupsRequest()
                 raft = await connection.administer("ListRaftGroups", groups, timeout_ms)
                 replies[address] = replace(reply, raft=raft)

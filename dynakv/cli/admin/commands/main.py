@@ -183,6 +183,42 @@ def what_if(
     run_and_exit(plan.show(addresses, changes, json_output=json_output))
 
 
+@app.command("safe-to-stop")
+def check_safe_to_stop(
+    ctx: typer.Context,
+    nodes: Annotated[
+        str,
+        typer.Argument(metavar="NODE,...", help="The node, or several that will stop together."),
+    ],
+    *,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until it is safe.")] = False,
+    timeout: Annotated[
+        str | None,
+        _option(
+            "--timeout", "TIME", "Time limit of --wait (default: 10m), or else of each request."
+        ),
+    ] = None,
+    output: OutputOption = Output.TABLE,
+    endpoints: Endpoints = None,
+) -> None:
+    """Check that every group keeps its quorum without a node.
+
+    Run this before each step of a rolling restart or upgrade. The check covers the shard groups of
+    all keyspaces and the meta group. Another replica counts only if it is up, reachable, not
+    recovering and, in a Raft group, has caught up with the leader. The command changes nothing and
+    takes no lock, so stop nodes from only one place at a time.
+
+    --wait ends at once if waiting cannot help, as in a keyspace with fewer than three replicas.
+
+    Exit codes: 0 safe; 3 not safe; 4 no node answered.
+    """
+    from dynakv.cli.admin.status import safe_to_stop
+
+    wait_ms = parse_wait_timeout_ms(ctx, timeout, "10m", waits=wait)
+    addresses, json_output = settings.endpoints(endpoints), output is Output.JSON
+    run_and_exit(safe_to_stop.run(addresses, nodes, wait_ms, json_output=json_output))
+
+
 @app.command("tasks", cls=WatchCommand)
 def show_tasks(
     *,

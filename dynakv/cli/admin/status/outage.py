@@ -26,14 +26,16 @@ _HEADINGS: Final = [
 ]
 
 
-def parse_down_nodes(text: str, state: ring_pb2.GetRingStateResponse) -> list[str]:
-    """Parse `--down` into distinct node IDs. Raise UsageError unless all are in the cluster."""
+def parse_members(
+    text: str, state: ring_pb2.GetRingStateResponse, option: str = "--down"
+) -> list[str]:
+    """Parse a list of node IDs and drop repetitions. Raise UsageError unless all are members."""
     known = [member.node_id for member in state.members]
     named = list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
     unknown = [name for name in named if name not in known]
     if unknown or not named:
         problem = f"{unknown[0]!r} is not a member" if unknown else f"{text!r} names no node"
-        raise UsageError(f"--down: {problem}; the members are {', '.join(known)}")
+        raise UsageError(f"{option}: {problem}; the members are {', '.join(known)}")
     return named
 
 
@@ -54,7 +56,7 @@ class OutageReport(Struct, frozen=True):
 async def show(endpoints: list[str], down: str, *, json_output: bool) -> int:
     """Print the effect of an outage of the nodes in `--down`, and return the exit code."""
     state = fanout.require_complete(await fanout.first_ring_state(endpoints))
-    report = build_report(state, parse_down_nodes(down, state))
+    report = build_report(state, parse_members(down, state))
     print(format_json(report) if json_output else format_table(report))
     return EXIT_QUORUM_LOST if report.loses_a_quorum else 0
 

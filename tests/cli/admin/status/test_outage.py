@@ -12,7 +12,7 @@ import pytest
 
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.cli.admin.commands.main import app
-from dynakv.cli.admin.status.outage import parse_down_nodes
+from dynakv.cli.admin.status.outage import parse_members
 from dynakv.cli.common import terminal
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import (
@@ -203,13 +203,13 @@ def test_the_summary_names_the_worst_keyspace_and_counts_the_others(
 
 def test_down_nodes_are_deduplicated_and_must_be_members() -> None:
     result = state(3)
-    assert parse_down_nodes(" n2,n1,,n2 ", result) == ["n2", "n1"]
+    assert parse_members(" n2,n1,,n2 ", result) == ["n2", "n1"]
     with pytest.raises(
         UsageError, match=r"--down: 'n9' is not a member; the members are n1, n2, n3"
     ):
-        parse_down_nodes("n1,n9", result)
+        parse_members("n1,n9", result)
     with pytest.raises(UsageError, match=r"--down: ',' names no node"):
-        parse_down_nodes(",", result)
+        parse_members(",", result)
 
 
 def test_a_loss_of_either_quorum_counts() -> None:
