@@ -63,7 +63,7 @@ from dynakv.reports.text import format_stamp
 from dynakv.testing.network import ProxyNetwork
 
 # Time allowed for a node to start serving; generous for busy machines.
-START_TIMEOUT_MS: Final = 15_000
+START_TIMEOUT_MS: Final = 45_000  # A start can take this long on a very busy machine.
 FAILURE_NOTICE_MS: Final = 1_000  # Time allowed for the other nodes to notice a killed node.
 # Time allowed for the nodes to see each other. This only makes the output more stable.
 CONVERGE_TIMEOUT_MS: Final = 3_000
