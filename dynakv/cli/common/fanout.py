@@ -170,7 +170,7 @@ def _unreachable_error(
         return terminal.unreachable_error(endpoints, tls_problem)
     return UnreachableError(
         f"no endpoint answered within {timeout_ms / 1000:g} s; tried {', '.join(endpoints)} "
-        "(name others with --endpoints or DYNAKV_ENDPOINTS)"
+        "(name the gRPC ports of other nodes with --endpoints or DYNAKV_ENDPOINTS)"
     )
 
 

@@ -200,7 +200,7 @@ def unreachable_error(endpoints: Iterable[str], tls_problem: str = "") -> Unreac
         return error
     return UnreachableError(
         f"no endpoint could be reached; tried {', '.join(endpoints)} "
-        "(name others with --endpoints or DYNAKV_ENDPOINTS)"
+        "(name the gRPC ports of other nodes with --endpoints or DYNAKV_ENDPOINTS)"
     )
 
 

@@ -82,7 +82,7 @@ def test_the_unreachable_error_lists_the_endpoints_tried(
         "",
         (
             "dynakv-admin: no endpoint could be reached; tried 127.0.0.1:1, 127.0.0.1:2 "
-            "(name others with --endpoints or DYNAKV_ENDPOINTS)\n"
+            "(name the gRPC ports of other nodes with --endpoints or DYNAKV_ENDPOINTS)\n"
         ),
     )
 
