@@ -17,7 +17,8 @@ from dynakv.core.statemachine.commands import RaftCommand
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.statemachine.sessions import ClientSession
 from dynakv.core.topology.layout import Layout
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
+from dynakv.core.versions import PROTOCOL_VERSION
+from dynakv.node.messages.peer import Header, PeerRequest, PeerResponse
 from dynakv.storage.sqlite.schema import FORMAT
 
 # These types are both sent to peers and stored on disk.
@@ -51,8 +52,8 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (7, "c6dd9b7365feb31c"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (8, "cebd0bdd448ffdde"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (8, "e0896f233079f3ed"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (9, "c658c46bb1c17ac9"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_a_changed_type_needs_a_new_version_number(

@@ -28,7 +28,8 @@ To add a peer message whose Python types are already in `node/messages/`:
    `MessageCodec` to its `CODECS`. Frame encoding, decoding and response checks are derived from it.
 
 `tests/codec/test_frame.py` fails if a message type or a proto field has no `MessageCodec`, and
-`tests/test_versions.py` fails until `PROTOCOL_VERSION` has been raised.
+`tests/test_versions.py` fails until `PROTOCOL_VERSION` has been raised. Send the new message only
+if `Layout.cluster_version` has reached that version (`core/versions.py`).
 
 This package may import `dynakv.core`, `dynakv.node`, `dynakv.v1`, `dynakv.limits` and
 `dynakv.errors`. It does no I/O.

@@ -19,9 +19,9 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.codec import forwarding, membership, raft, repair, replica, topology
 from dynakv.codec.parsing import parse
+from dynakv.core.versions import SUPPORTED_VERSIONS
 from dynakv.errors import PeerError
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,
@@ -66,7 +66,7 @@ class Frame(Struct, frozen=True, gc=False):
 
     Each request or response is paired with its call ID, and they are in sending order.
 
-    A request is None if this node does not know its kind or uses another protocol version.
+    A request is None if this node does not know its kind or the frame's protocol version.
     """
 
     header: Header
@@ -153,6 +153,7 @@ def encode_header(header: Header) -> pb.Header:
         epoch=header.epoch,
         hlc=header.hlc,
         run_id=header.run_id,
+        newest_version=header.newest_version,
     )
 
 
@@ -177,7 +178,7 @@ def _varint(number: int) -> bytes:
 
 
 def decode_frame(raw: bytes) -> Frame:
-    """Decode a frame. If its protocol version differs, only the header and call IDs are used.
+    """Decode a frame. If its version is not supported, only the header and call IDs are used.
 
     Raises:
         PeerError: The frame or one of its messages is malformed.
@@ -193,7 +194,7 @@ def decode_frame(raw: bytes) -> Frame:
             f" {limits.transport.FRAME_PARTS_MAX} are allowed"
         )
     timeouts_ms = [request.timeout_ms for request in wire.requests]
-    if header.version != PROTOCOL_VERSION:
+    if header.version not in SUPPORTED_VERSIONS:
         return Frame(
             header,
             [(request.call_id, None) for request in wire.requests],
@@ -210,7 +211,7 @@ def decode_frame(raw: bytes) -> Frame:
 
 
 def decode_header(wire: pb.Header) -> Header:
-    """Decode a frame header. The node, not this function, rejects other protocol versions.
+    """Decode a frame header. The node, not this function, rejects unsupported versions.
 
     Raises:
         PeerError: The header has no version or no node ID.
@@ -229,6 +230,7 @@ def decode_header(wire: pb.Header) -> Header:
         wire.epoch,
         wire.hlc,
         wire.run_id,
+        max(wire.newest_version, wire.version),
     )
 
 

@@ -60,7 +60,6 @@ from dynakv.node.messages.client import (
 from dynakv.node.messages.effects import Effect, Now
 from dynakv.node.messages.membership import MembershipRequest
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,
@@ -106,6 +105,7 @@ from dynakv.node.status import (
     build_raft_status,
 )
 from dynakv.node.topology.changes import LayoutChanges
+from dynakv.node.topology.cluster_version import ClusterVersionMonitor
 from dynakv.node.topology.handler import TopologyHandler
 from dynakv.node.topology.handoff import Handoff
 from dynakv.node.topology.meta_group import MetaGroup, MetaRebootstrap
@@ -196,6 +196,7 @@ class Node:
         self._handoff.start()
         self._rebalancer = Rebalancer(ctx, self._layout_changes, self.anti_entropy, self.raft)
         self._topology_handler = TopologyHandler(self._layout_changes, self._rebalancer)
+        ClusterVersionMonitor(ctx, self._layout_changes).start()
 
     @property
     def context(self) -> Context:
@@ -221,7 +222,7 @@ class Node:
         method before it passes in the frame's messages.
 
         Returns:
-            False if the sender is not a member of this cluster or uses another protocol version.
+            False if the sender is not a member of this cluster or has an incompatible version.
             The driver must then reject the frame's messages.
         """
         self._set_time(now)
@@ -229,13 +230,14 @@ class Node:
         is_member = (
             header.cluster_id == ctx.topology.layout.cluster_id and header.node_id in ctx.peers.ids
         )
-        if not is_member or header.version != PROTOCOL_VERSION:
+        if not is_member or not self._heartbeat.is_version_compatible(header):
             ctx.metrics.rejected_frames += 1
             self._layout_sync.handle_unknown_peer(header)
             self._heartbeat.handle_rejected_header(header)
             return False
         if not ctx.clock.hlc.observe(header.hlc, ctx.clock.wall_now_ms()):
             ctx.metrics.rejected_timestamps += 1
+        ctx.peers.record_version(header.node_id, header.newest_version)
         ctx.peers.reachability.record_message(header.node_id, now.mono_ms)
         self.rollback_detector.handle_header(header)
         self._layout_sync.handle_header(header)
@@ -316,7 +318,7 @@ class Node:
         """Return the header that describes this node in the next frame that it sends to a peer."""
         ctx = self._ctx
         return Header(
-            PROTOCOL_VERSION,
+            ctx.topology.layout.cluster_version,
             ctx.node_id,
             ctx.topology.layout.cluster_id,
             ctx.store.persisted.incarnation,
@@ -324,6 +326,7 @@ class Node:
             ctx.topology.layout.epoch,
             ctx.clock.hlc.last,
             ctx.runtime.run_id,
+            ctx.config.versions.newest,
         )
 
     # --- the state of the disk ---------------------------------------------------------------

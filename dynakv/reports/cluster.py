@@ -56,6 +56,7 @@ class ClusterStatus(Struct, frozen=True):
     change: ChangeProgress | None = None  # The running ring change, if any.
     in_memory: bool = False  # The nodes use the `memory` storage engine, so nothing is durable.
     notes: list[str] = []  # Remarks about the whole cluster that do not affect its health.
+    cluster_version: int = 0  # The protocol version that the nodes use, or 0 if it is not known.
 
     @property
     def exit_code(self) -> int:
@@ -94,6 +95,8 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
     changing = [] if change is None else [change.summary]
     volatile = ["all data is in memory only"] if layout.in_memory else []
     notes = [*_describe_hints(nodes), *_describe_blocked_gc(nodes), *changing, *volatile]
+    cluster_version = max((node.cluster_version for node in nodes), default=0)
+    notes += _describe_upgrade(nodes, cluster_version)
     return ClusterStatus(
         health=health,
         summary=_summarize(health, nodes, quorums, problems, notes),
@@ -107,6 +110,7 @@ def build_status(cluster: ClusterReplies) -> ClusterStatus:
         change=change,
         in_memory=layout.in_memory,
         notes=notes,
+        cluster_version=cluster_version,
     )
 
 
@@ -245,6 +249,15 @@ def _describe_blocked_gc(nodes: Sequence[NodeReport]) -> list[str]:
         return []
     noun = "tombstone" if count == 1 else "tombstones"
     return [f"GC of {count:,} {noun} is blocked by {', '.join(blockers)}"]
+
+
+def _describe_upgrade(nodes: Sequence[NodeReport], cluster_version: int) -> list[str]:
+    """Name the nodes that keep the cluster version from rising during an upgrade."""
+    newest = max((node.newest_protocol_version for node in nodes), default=0)
+    behind = [node.node for node in nodes if node.newest_protocol_version < newest]
+    if newest <= cluster_version or not behind:
+        return []
+    return [f"the upgrade to cluster version {newest} waits for {', '.join(behind)}"]
 
 
 def _describe_agreement(layout: ring_pb2.GetRingStateResponse, nodes: Sequence[NodeReport]) -> str:

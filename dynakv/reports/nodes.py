@@ -10,6 +10,7 @@ from statistics import median, mode
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.reports.outage import format_percent
@@ -84,6 +85,8 @@ class NodeReport(Struct, frozen=True):
     incarnation: str = ""
     commit_sequence: int | None = None
     version: str = ""
+    cluster_version: int = 0  # The protocol version that the node uses, or 0 if it is not known.
+    newest_protocol_version: int = 0  # The newest one that its release supports.
     layout_digest: str = ""
     counters: dict[str, int] = {}
     hints: list[PendingHints] = []  # The hints that it stores for other nodes.
@@ -230,13 +233,8 @@ def _add_statistics(
 ) -> NodeReport:
     lookups = status.cache.hits + status.cache.misses
     store = status.store if status.HasField("store") else None
-    return NodeReport(
-        report.node,
-        report.state,
-        report.address,
-        report.zone,
-        report.error,
-        report.problems,
+    return replace(
+        report,
         problem_kinds=_problem_kinds(status),
         advertised=dict(sorted(status.advertised.items())),
         latency_ms=None if latency_ms is None else round(latency_ms, 2),
@@ -262,9 +260,8 @@ def _add_statistics(
         incarnation=f"{status.incarnation:016x}",
         commit_sequence=status.commit_sequence,
         version=status.version,
-        layout_digest=report.layout_digest,
-        gossip=report.gossip,
-        stats=report.stats,
+        cluster_version=status.cluster_version,
+        newest_protocol_version=status.newest_protocol_version,
         counters=dict(sorted(status.counters.items())),
         hints=[
             PendingHints(h.node_id, h.rows, h.bytes, h.age_ms if h.HasField("age_ms") else None)

@@ -58,6 +58,7 @@ from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import commit_log, flush, pages, rows, schema
 from dynakv.storage.sqlite import directory as directories
 from dynakv.storage.sqlite.directory import RECOVERY_PREFIX, Directory
+from dynakv.storage.sqlite.identity import check_cluster_version
 from dynakv.storage.sqlite.wal_check import check_wal
 
 _MAGIC: Final = b"DYNKREC1"
@@ -226,6 +227,7 @@ def _read_state(directory: Directory) -> DirectoryState:
                 entries.pop(name, None)
             else:
                 entries[name] = value
+        check_cluster_version(identity.current_layout(entries), directory.path)
         newest = decode_verified(identity.current_layout(entries))
         lost_raft_state = _groups_without_raft_state(connection, logged, newest, node_id)
     finally:

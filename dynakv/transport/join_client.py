@@ -18,8 +18,8 @@ from dynakv.core.address import grpc_target
 from dynakv.core.recipient import Recipient
 from dynakv.core.topology.layout import Layout, Member, SetAddress
 from dynakv.core.topology.validation import decode_verified
+from dynakv.core.versions import SUPPORTED_VERSIONS
 from dynakv.errors import PeerError, RefusedError
-from dynakv.node.messages.peer import PROTOCOL_VERSION
 from dynakv.security.tls import NodeTls
 from dynakv.transport.peer_channel import PeerChannel
 from dynakv.v1 import cluster_pb2_grpc, node_internal_pb2_grpc, ring_changes_pb2, ring_pb2
@@ -64,8 +64,9 @@ async def request_join(
         The member's response, or the error message of a failure that is worth retrying.
 
     Raises:
-        RefusedError: A retry would not help. The node's ID or address is taken, the protocol
-            versions or storage engines differ, or the address is not a peer port.
+        RefusedError: A retry would not help. The node's ID or address is taken, the node
+            does not support the cluster's version or storage engine, or the address is not a peer
+            port.
         PeerError: The member returned a layout that cannot be decoded.
     """
     request = pb.AddNodeRequest(
@@ -75,7 +76,8 @@ async def request_join(
         region=member.region,
         weight=member.weight,
         admit=admit,
-        version=PROTOCOL_VERSION,
+        version=SUPPORTED_VERSIONS.newest,
+        oldest_version=SUPPORTED_VERSIONS.oldest,
         in_memory=in_memory,
     )
     async with _open_channel(address, tls) as channel:

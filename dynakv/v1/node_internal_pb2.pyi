@@ -129,7 +129,7 @@ class Pong(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[int] = ..., run_id: _Optional[int] = ..., epoch: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class AddNodeRequest(_message.Message):
-    __slots__ = ("node_id", "address", "zone", "region", "weight", "admit", "version", "in_memory")
+    __slots__ = ("node_id", "address", "zone", "region", "weight", "admit", "version", "in_memory", "oldest_version")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
@@ -138,6 +138,7 @@ class AddNodeRequest(_message.Message):
     ADMIT_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     IN_MEMORY_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     zone: str
@@ -146,7 +147,8 @@ class AddNodeRequest(_message.Message):
     admit: bool
     version: int
     in_memory: bool
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., admit: bool = ..., version: _Optional[int] = ..., in_memory: bool = ...) -> None: ...
+    oldest_version: int
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., admit: bool = ..., version: _Optional[int] = ..., in_memory: bool = ..., oldest_version: _Optional[int] = ...) -> None: ...
 
 class AddNodeResponse(_message.Message):
     __slots__ = ("epoch", "layout", "waits_for")
@@ -159,7 +161,7 @@ class AddNodeResponse(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., layout: _Optional[bytes] = ..., waits_for: _Optional[str] = ...) -> None: ...
 
 class Header(_message.Message):
-    __slots__ = ("version", "node_id", "cluster_id", "incarnation", "commit_sequence", "epoch", "hlc", "run_id")
+    __slots__ = ("version", "node_id", "cluster_id", "incarnation", "commit_sequence", "epoch", "hlc", "run_id", "newest_version")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -168,6 +170,7 @@ class Header(_message.Message):
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     HLC_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_VERSION_FIELD_NUMBER: _ClassVar[int]
     version: int
     node_id: str
     cluster_id: int
@@ -176,7 +179,8 @@ class Header(_message.Message):
     epoch: int
     hlc: int
     run_id: int
-    def __init__(self, version: _Optional[int] = ..., node_id: _Optional[str] = ..., cluster_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., epoch: _Optional[int] = ..., hlc: _Optional[int] = ..., run_id: _Optional[int] = ...) -> None: ...
+    newest_version: int
+    def __init__(self, version: _Optional[int] = ..., node_id: _Optional[str] = ..., cluster_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., epoch: _Optional[int] = ..., hlc: _Optional[int] = ..., run_id: _Optional[int] = ..., newest_version: _Optional[int] = ...) -> None: ...
 
 class Frame(_message.Message):
     __slots__ = ("header", "requests", "responses")

@@ -78,7 +78,7 @@ class NodeInternalServicer(object):
     def AddNode(self, request, context):
         """Announces a node that wants to join, and returns the layout. Operators see the join request for
         as long as the node keeps repeating it. Fails with FAILED_PRECONDITION if another member has
-        the node's ID or address, or if the protocol versions differ.
+        the node's ID or address, or if the node does not support the cluster version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -12,10 +12,10 @@ from dynakv.codec import frame
 from dynakv.codec.frame import response_matches
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
 from dynakv.core.store.operations import CountLiveResult
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import PeerError
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,
@@ -280,7 +280,7 @@ def test_a_request_of_an_unknown_kind_decodes_to_none() -> None:
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
 def test_requests_of_another_version_decode_to_none(version: int) -> None:
-    header = Header(version, "n1", 1, 2, 3, 4, 5)
+    header = Header(version, "n1", 1, 2, 3, 4, 5, 0, version)
     raw = frame.encode_frame(header, [frame.encode_request(5, 1, PeerHeartbeatRequest(1, 2, 3))])
     assert frame.decode_frame(raw).requests == [(5, None)]
 

@@ -8,9 +8,9 @@ from dynakv.core.auth.model import Grant, Permission, TokenKey
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,

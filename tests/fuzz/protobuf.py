@@ -14,7 +14,7 @@ from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message import Message
 
 from dynakv import limits
-from dynakv.node.messages.peer import PROTOCOL_VERSION
+from dynakv.core.versions import PROTOCOL_VERSION
 from tests.fuzz.harness import LEADERLESS, RAFT, chance
 
 _BOUNDS: Final = (

@@ -18,7 +18,7 @@ import pytest
 from hypothesis import strategies as st
 
 from dynakv.core.address import parse_address
-from dynakv.node.messages.peer import PROTOCOL_VERSION
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.v1 import kvstore_pb2, node_internal_pb2
 from tests.fuzz.harness import EFFORTS, Effort, chance, draw_random, fuzz, mutate, running_target
 from tests.support.processes import WAIT_TIMEOUT_S

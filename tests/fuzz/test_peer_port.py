@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import compute_digest
 from dynakv.core.topology.validation import find_layout_defect
-from dynakv.node.messages.peer import PROTOCOL_VERSION
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.fuzz.harness import EFFORTS, Effort, chance, draw_random, fuzz, mutate, running_target
 from tests.fuzz.protobuf import MessageBuilder

@@ -22,7 +22,8 @@ from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
 
 from dynakv.codec.frame import encode_frame
 from dynakv.core.address import parse_address
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.core.versions import PROTOCOL_VERSION
+from dynakv.node.messages.peer import Header
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.processes import (
     WAIT_TIMEOUT_S,

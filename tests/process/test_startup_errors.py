@@ -113,7 +113,7 @@ async def test_a_database_in_a_newer_format_is_rejected_and_left_unchanged(tmp_p
         before = database.read_bytes()
         pattern = (
             rf"dynakv: node n1 cannot start: database {re.escape(str(database))} has format 99, "
-            rf"and this version of DynaKV reads only format {FORMAT}"
+            rf"and this release of DynaKV reads at most format {FORMAT}\. .*"
         )
         await assert_start_fails(node, FAILED, pattern)
         assert database.read_bytes() == before

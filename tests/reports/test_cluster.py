@@ -338,8 +338,8 @@ def test_a_node_that_a_peer_cannot_reach_is_a_problem() -> None:
 
 def test_a_mismatch_in_a_shared_setting_is_a_problem() -> None:
     statuses = {name: status(name) for name in ("n1", "n2", "n3")}
-    for name, version in (("n1", 3), ("n2", 2), ("n3", 2)):
-        statuses[name].shared_settings["protocol version"] = version
+    for name, grace_ms in (("n1", 3), ("n2", 2), ("n3", 2)):
+        statuses[name].shared_settings["gc.grace_ms"] = grace_ms
     result = status_with(
         **{
             name: NodeReply(state(3, name), node_status, 1.0)
@@ -347,9 +347,18 @@ def test_a_mismatch_in_a_shared_setting_is_a_problem() -> None:
         }
     )
     assert result.health is Health.DEGRADED
-    assert result.problems == [
-        "n1 has protocol version 3, but most nodes have 2: all nodes must agree"
-    ]
+    assert result.problems == ["n1 has gc.grace_ms 3, but most nodes have 2: all nodes must agree"]
+
+
+def test_an_upgrade_in_progress_is_a_note_that_names_the_remaining_nodes() -> None:
+    replies = {}
+    for name, newest in (("n1", 9), ("n2", 8), ("n3", 8)):
+        node_status = status(name)
+        node_status.cluster_version, node_status.newest_protocol_version = 8, newest
+        replies[name] = NodeReply(state(3, name), node_status, 1.0)
+    result = status_with(**replies)
+    assert (result.health, result.cluster_version) == (Health.HEALTHY, 8)
+    assert result.notes == ["the upgrade to cluster version 9 waits for n2, n3"]
 
 
 def test_a_different_layout_is_a_problem_and_does_not_count_as_agreement() -> None:

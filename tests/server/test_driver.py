@@ -14,6 +14,7 @@ from dynakv.core.store import operations
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage, reserve_bytes
 from dynakv.core.store.operations import ReadRecordsResult
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, StorageError
 from dynakv.node.messages.client import (
     ErrorResponse,
@@ -24,7 +25,7 @@ from dynakv.node.messages.client import (
 )
 from dynakv.node.messages.effects import Halt, LogEvent, SendRequest, SendResponse
 from dynakv.node.messages.membership import PeerHeartbeatRequest
-from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, Header, PeerFailure
+from dynakv.node.messages.peer import FailureReason, Header, PeerFailure
 from dynakv.node.messages.replica import (
     KeyStatus,
     ReplicaReadRequest,

@@ -147,7 +147,7 @@ def test_a_killed_node_gets_the_new_layout_and_keeps_its_rows_and_incarnation(
 def test_a_directory_of_an_older_format_is_rejected(tmp_path: Path) -> None:
     with_store(tmp_path / "d")
     set_format(tmp_path / "d" / "dynakv.db", 4)
-    with pytest.raises(StorageError, match="has format 4, and this version"):
+    with pytest.raises(StorageError, match="has format 4, and this release"):
         unsafe_recovery.apply_plan(tmp_path / "d", make_plan())
 
 

@@ -10,9 +10,10 @@ from dynakv.core.store import operations as store_operations
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage
 from dynakv.core.store.operations import MergeRecords, ReadRecords
 from dynakv.core.store.sorted_rows import SortedRows, apply_changes
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.effects import STORE, Effect, Now, SendRequest
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.messages.peer import Header
 from dynakv.node.status import StoreMemory
 from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver

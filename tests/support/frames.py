@@ -3,7 +3,8 @@
 from typing import Any
 
 from dynakv.codec import frame
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
+from dynakv.core.versions import PROTOCOL_VERSION
+from dynakv.node.messages.peer import Header, PeerRequest, PeerResponse
 from dynakv.v1 import node_internal_pb2 as pb
 
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)

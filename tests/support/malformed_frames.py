@@ -26,11 +26,11 @@ from dynakv.core.raft.messages import Entry, EntryType, MemberId, Message, Messa
 from dynakv.core.raft.validation import PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.core.statemachine.commands import RaftCommand, encode_all
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import PeerError
 from dynakv.node.messages.client import GetRequest, ListRequest, PutRequest
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,

@@ -22,6 +22,7 @@ from dynakv.core.topology.layout import (
     NodeId,
     first_layout,
 )
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import AccessControl
 from dynakv.node.messages.client import (
@@ -41,7 +42,7 @@ from dynakv.node.messages.client import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.messages.peer import Header
 from dynakv.node.state.placement import Placement
 from dynakv.transport.listener import ListenerResources
 from tests.support.raft_groups import RaftGroups

@@ -10,11 +10,11 @@ import pytest
 from dynakv.core.caller import Caller
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind
 from dynakv.interfaces import AccessControl
 from dynakv.node.messages.client import ClientRequest, ClientResponse
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,

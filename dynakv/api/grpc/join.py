@@ -24,6 +24,7 @@ from dynakv.core.topology.layout import (
     describe_engine_mismatch,
     encode,
 )
+from dynakv.core.versions import VersionRange
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.v1 import node_internal_pb2 as pb
@@ -62,12 +63,11 @@ class JoinRequests:
         return _check_certificate(context, request.node_id) or await self._add_node(request)
 
     async def _add_node(self, request: pb.AddNodeRequest) -> pb.AddNodeResponse | Failure:
-        version = self._node.header().version
-        if request.version and request.version != version:
-            return _precondition(
-                f"{request.node_id!r} uses peer protocol version {request.version}, but this "
-                f"cluster uses version {version}. Run the same DynaKV version on all nodes."
-            )
+        versions = VersionRange(request.oldest_version or request.version, request.version)
+        cluster_version = self._node.layout().cluster_version
+        reason = versions.find_mismatch(cluster_version, f"node {request.node_id!r}")
+        if request.version and reason is not None:
+            return _precondition(reason)
         member = _decode_member(request)
         if request.in_memory != self._node.layout().in_memory:
             return _precondition(

@@ -453,6 +453,8 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
     return pb.GetNodeStatusResponse(
         node_id=header.node_id,
         version=__version__,
+        cluster_version=header.version,
+        newest_protocol_version=header.newest_version,
         advertised=status.advertised,
         cluster_id=header.cluster_id,
         epoch=header.epoch,
@@ -488,7 +490,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
         recovering_groups=node.recovering_groups,
         recovering_raft_groups=node.recovering_raft_groups,
         differing_raft_groups=node.differing_raft_groups,
-        shared_settings={"protocol version": header.version, **node.shared_settings},
+        shared_settings=node.shared_settings,
         hints=[
             pb.HintStatus(node_id=h.node_id, rows=h.rows, bytes=h.bytes, age_ms=h.age_ms)
             for h in node.hints

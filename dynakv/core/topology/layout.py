@@ -30,6 +30,7 @@ from dynakv import limits
 from dynakv.core.auth.model import AuthState
 from dynakv.core.topology import ring
 from dynakv.core.topology.shares import NodeCapacity
+from dynakv.core.versions import OLDEST_PROTOCOL_VERSION
 
 NodeId = NewType("NodeId", str)
 KeyspaceId = NewType("KeyspaceId", int)
@@ -238,6 +239,9 @@ class Layout(Struct, frozen=True):
     # The users, roles and token keys, or None until a node with authentication creates the first
     # user. It contains secrets, so an encoded layout may be sent only to nodes.
     auth: AuthState | None = None
+    # The protocol version that all members use (`core/versions.py`). A new cluster starts with the
+    # oldest one, so that initial members with adjacent releases compute the same first layout.
+    cluster_version: int = OLDEST_PROTOCOL_VERSION
 
     def has_dropped(self, keyspace_id: int, number: int) -> bool:
         """Return True if this layout records that a keyspace was dropped or a meta group replaced.
@@ -434,6 +438,19 @@ def decode(raw: bytes) -> Layout:
         return msgpack.decode(content, type=Layout)
     except RecursionError:
         raise DecodeError("the data is nested too deeply") from None
+
+
+class _VersionedLayout(Struct):
+    cluster_version: int
+
+
+def decode_cluster_version(raw: bytes) -> int:
+    """Return the cluster version of an encoded layout, even if a newer release wrote the layout.
+
+    Raises:
+        msgspec.DecodeError: `raw` is not an encoded layout.
+    """
+    return msgpack.decode(raw[_DIGEST_BYTES:], type=_VersionedLayout).cluster_version
 
 
 def token_of(key: bytes, *, hash_tags: bool) -> int:

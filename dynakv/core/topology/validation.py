@@ -35,6 +35,11 @@ def find_layout_defect(layout: Layout, current: Layout) -> str | None:
     """
     if not 1 <= layout.epoch < 1 << 63:
         return f"epoch {layout.epoch} is out of range"
+    if layout.cluster_version < current.cluster_version:
+        return (
+            f"the cluster version has decreased from {current.cluster_version} to"
+            f" {layout.cluster_version}"
+        )
     return (
         _check_members(layout)
         or _check_keyspaces(layout, current)

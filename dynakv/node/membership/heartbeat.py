@@ -12,7 +12,6 @@ from dynakv.node.membership.max_downtime import DowntimeCheck
 from dynakv.node.membership.rollback_detection import RollbackDetector
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,
@@ -190,6 +189,18 @@ class Heartbeat:
             self._mark_incompatible(peer)
         return same
 
+    def is_version_compatible(self, header: Header) -> bool:
+        """Return True if this node and the sender of a frame can read each other's frames.
+
+        Their frames may have different versions, because they apply a new cluster version at
+        different times.
+        """
+        ctx = self._ctx
+        return (
+            header.version in ctx.config.versions
+            and header.newest_version >= ctx.topology.layout.cluster_version
+        )
+
     def handle_rejected_header(self, header: Header) -> None:
         """Mark a peer as incompatible if its messages were rejected for their protocol version.
 
@@ -197,18 +208,17 @@ class Heartbeat:
         come from another process that uses its node ID.
         """
         ctx, peer = self._ctx, header.node_id
-        peer_version, local_version = header.version, PROTOCOL_VERSION
         is_member = header.cluster_id == ctx.topology.layout.cluster_id and peer in ctx.peers.ids
-        if (
-            is_member
-            and peer_version != local_version
-            and not (ctx.peers[peer].answered_heartbeat and ctx.peers.is_up(peer))
-        ):
-            reason = (
-                f"it uses version {peer_version} of the peer protocol, but this node uses version "
-                f"{local_version}"
-            )
-            self._mark_incompatible(peer, f"{reason}. Run the same DynaKV version on all nodes.")
+        if not is_member or (ctx.peers[peer].answered_heartbeat and ctx.peers.is_up(peer)):
+            return
+        reason = (
+            f"it uses protocol version {header.version} and supports at most version"
+            f" {header.newest_version}, but this node uses version"
+            f" {ctx.topology.layout.cluster_version} and supports {ctx.config.versions}. Run the"
+            " release of the other members. An upgrade cannot skip a release, and a cluster cannot"
+            " be downgraded after its version has risen."
+        )
+        self._mark_incompatible(peer, reason)
 
     def _mark_incompatible(
         self,

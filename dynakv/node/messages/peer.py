@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from dynakv.core.gossip.messages import Ping, PingReq, PushPull
 from dynakv.core.store.operations import CountLiveResult
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.node.messages.membership import (
     MembershipRequest,
     MembershipResponse,
@@ -35,13 +36,11 @@ from dynakv.node.messages.replica import (
 )
 from dynakv.node.messages.topology import TopologyRequest, TopologyResponse
 
-PROTOCOL_VERSION: Final = 7  # Nodes with different versions reject each other's frames.
-
 
 class Header(Struct, frozen=True, gc=False):
     """The sender's identity and current state, which precede each batch of messages to a peer."""
 
-    version: int  # The sender's `PROTOCOL_VERSION`.
+    version: int  # The protocol version of the frame, which is the sender's cluster version.
     node_id: str
     cluster_id: int
     incarnation: int  # Identifies the sender's data directory.
@@ -49,6 +48,7 @@ class Header(Struct, frozen=True, gc=False):
     epoch: int  # The epoch of the sender's layout.
     hlc: int  # The sender's latest HLC timestamp.
     run_id: int = 0  # Changes every time the sender starts.
+    newest_version: int = PROTOCOL_VERSION  # The newest version that the sender supports.
 
 
 class FailureReason(IntEnum):

@@ -9,6 +9,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store.memory_budget import DEFAULT_SHARES
 from dynakv.core.topology.layout import NodeId
+from dynakv.core.versions import SUPPORTED_VERSIONS, VersionRange
 
 
 class NodeConfig(Struct, frozen=True):
@@ -27,6 +28,7 @@ class NodeConfig(Struct, frozen=True):
     hedge_delay_ms: int = limits.defaults.HEDGE_DELAY_MS
     heartbeat_interval_ms: int = limits.defaults.HEARTBEAT_INTERVAL_MS
     suspect_timeout_ms: int = limits.defaults.SUSPECT_TIMEOUT_MS
+    versions: VersionRange = SUPPORTED_VERSIONS  # Only tests change it, to act as another release.
     hide_keys: bool = False  # Do not quote keys in log events, because the log is not encrypted.
     gossip: bool = True
     repair: bool = True  # Run anti-entropy in the background.

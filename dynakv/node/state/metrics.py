@@ -51,7 +51,7 @@ class Metrics:
     blocking_read_repairs: int  # Those read repairs that the client had to wait for.
 
     # Rejected input.
-    rejected_frames: int  # Frames from non-members or with another protocol version.
+    rejected_frames: int  # Frames from non-members or with an incompatible version.
     rejected_timestamps: int  # Timestamps that were too far ahead of this node's clock.
 
     # Hinted handoff.

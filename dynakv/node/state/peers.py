@@ -28,6 +28,7 @@ class PeerState(Struct, gc=False):
     suspected_rollback: bool = False
     epoch: int | None = None  # The epoch of the peer's layout, or None if it is not known.
     incarnation: int = 0  # The data directory that reported `epoch`, or 0 if it is not known.
+    newest_version: int = 0  # The newest protocol version that it supports, or 0 if not known.
 
 
 _UNKNOWN_PEER: Final = PeerState()
@@ -134,6 +135,10 @@ class Peers:
         is_new = state.incompatibility != reason
         state.incompatibility = reason
         return is_new
+
+    def record_version(self, peer: str, newest_version: int) -> None:
+        """Record the newest protocol version that a peer supports, according to its last frame."""
+        self._states[peer].newest_version = newest_version
 
     def mark_compatible(self, peer: str) -> None:
         """Record that a peer belongs to the same cluster as this node."""

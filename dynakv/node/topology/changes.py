@@ -103,9 +103,9 @@ class LayoutChanges:
         return self._meta_group.is_ready and not (busy or self._committing)
 
     def publish(self, layout: Layout) -> None:
-        """Commit and distribute the cluster metadata for the next stage of a running ring change.
+        """Commit and distribute a layout that no client requested, such as a ring change's step.
 
-        Call this only if `is_idle`. A failure is ignored, because the rebalancer tries again.
+        Call this only if `is_idle`. A failure is ignored, because the caller tries again.
         """
         self._commit(layout, self._ctx.runtime.deadline(0), lambda _: None)
 

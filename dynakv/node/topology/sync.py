@@ -272,13 +272,18 @@ class LayoutSync:
             respond(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
             respond(PushLayoutResponse(self.epoch))
-        elif (defect := find_layout_defect(layout, ctx.topology.layout)) is not None:
+        elif (defect := self._find_defect(layout)) is not None:
             self.log_rejection(f"in layout {layout.epoch}, {defect}")
             respond(PeerFailure(FailureReason.UNSUPPORTED))
         elif len(self._persist_queue) >= limits.topology.QUEUED_CHANGES_MAX:
             respond(PeerFailure(FailureReason.OVERLOADED))
         else:
             self.install(layout, lambda: respond(PushLayoutResponse(self.epoch)))
+
+    def _find_defect(self, layout: Layout) -> str | None:
+        ctx = self._ctx
+        mismatch = ctx.config.versions.find_mismatch(layout.cluster_version, "this node")
+        return mismatch or find_layout_defect(layout, ctx.topology.layout)
 
     def log_rejection(self, reason: str) -> None:
         """Log that a received layout is invalid, unless the last one had the same defect."""

@@ -6,6 +6,7 @@ cluster runs. A start is therefore rejected only for definite mistakes:
 
 * The directory belongs to another node.
 * The node has left its cluster.
+* This release does not support the cluster version.
 * The configuration names another cluster.
 * The configured member list contains a node that is not a member. Operators may try this to add a
   node, but it would add none, and a node started with the longer list would form a separate
@@ -21,8 +22,9 @@ from msgspec.structs import replace
 
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PersistedState
-from dynakv.core.topology.layout import Layout
+from dynakv.core.topology.layout import Layout, decode_cluster_version
 from dynakv.core.topology.layout import decode as decode_layout
+from dynakv.core.versions import SUPPORTED_VERSIONS
 from dynakv.errors import StorageError
 from dynakv.storage import data_key, node_metadata
 from dynakv.storage.sqlite import schema
@@ -71,6 +73,7 @@ def load_and_count_start(
         raise StorageError(
             f"data directory {directory} belongs to node {identity.node_id!r}, not {node_id!r}"
         )
+    check_cluster_version(layout, directory)
     stored = decode_layout(layout)
     reason = find_mismatch(stored, configured, node_id, metadata.former_clusters(entries))
     if reason is not None:
@@ -87,6 +90,13 @@ def load_and_count_start(
         empty=state.rows_written == 0,
         metadata=entries,
     )
+
+
+def check_cluster_version(layout: bytes, directory: Path) -> None:
+    """Raise StorageError if this release does not support the version of a directory's layout."""
+    reason = SUPPORTED_VERSIONS.find_mismatch(decode_cluster_version(layout), "this node")
+    if reason is not None:
+        raise StorageError(f"data directory {directory} cannot be used: {reason}")
 
 
 def find_mismatch(

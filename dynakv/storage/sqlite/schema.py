@@ -8,8 +8,8 @@ other tables hold the node's own state, and are defined in `storage/node_metadat
 ROWID table would store whole values in the index pages; with values of 1,000 bytes it inserted
 17,000 rows per second instead of 100,000.
 
-The data format number is stored in `PRAGMA user_version`, and a database in any other format is
-rejected. Two settings must be made before the first table is created: the page size, and
+The data format number is stored in `PRAGMA user_version`, and a database in an unsupported format
+is rejected. Two settings must be made before the first table is created: the page size, and
 `auto_vacuum = INCREMENTAL`, which allows free pages to be returned to the file system.
 
 SQLite's integers are signed, but IDs, timestamps and checksums are unsigned 64-bit numbers. They
@@ -27,7 +27,8 @@ from dynakv.security.encryption import EncryptionKey
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 
-FORMAT: Final = 8
+FORMAT: Final = 9  # The format of new databases.
+OLDEST_FORMAT: Final = 9  # The format of the previous release. Release 0.2.0 is the first one.
 
 TABLES: Final = {
     "records": """
@@ -113,16 +114,22 @@ def verify(connection: apsw.Connection, name: str) -> None:
 
     Raises:
         CorruptionError: Tables are missing.
-        StorageError: The database has another format.
+        StorageError: The database has an unsupported format.
         apsw.Error: The schema cannot be read.
     """
     format_number = connection.pragma("user_version")
     if format_number < 1:
         raise CorruptionError(f"{name} is corrupt: its format number is {format_number}")
-    if format_number != FORMAT:
+    if format_number > FORMAT:
         raise StorageError(
-            f"{name} has format {format_number}, and this version of DynaKV reads only format "
-            f"{FORMAT}"
+            f"{name} has format {format_number}, and this release of DynaKV reads at most format"
+            f" {FORMAT}. Data cannot be downgraded, so run the newer release that wrote it"
+        )
+    if format_number < OLDEST_FORMAT:
+        raise StorageError(
+            f"{name} has format {format_number}, and this release of DynaKV reads no format before"
+            f" {OLDEST_FORMAT}. Upgrade one release at a time; data from before release 0.2.0"
+            " cannot be upgraded"
         )
     tables = {table for (table,) in connection.execute("SELECT name FROM sqlite_schema")}
     missing = [table for table in TABLES if table not in tables]

@@ -9,9 +9,9 @@ from dynakv import limits
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
-from dynakv.node.messages.peer import PROTOCOL_VERSION
 from dynakv.v1 import node_internal_pb2 as pb
 
 NEW = Member(NodeId("n9"), "10.0.0.9:1", "z9", weight=2)
@@ -101,9 +101,14 @@ def test_another_protocol_version_is_rejected_with_both_versions(
     refused = add_node(join_requests, version=PROTOCOL_VERSION + 1, admit=True)
     assert isinstance(refused, Failure)
     assert refused.kind is ErrorKind.PRECONDITION
-    assert f"'n9' uses peer protocol version {PROTOCOL_VERSION + 1}" in refused.reason
-    assert f"this cluster uses version {PROTOCOL_VERSION}" in refused.reason
+    assert f"'n9' supports only protocol version {PROTOCOL_VERSION + 1}" in refused.reason
+    assert f"the cluster version is {PROTOCOL_VERSION}" in refused.reason
     assert join_requests.pending() == []
+
+
+def test_a_node_of_the_next_release_may_join(node: Any) -> None:
+    versions = {"oldest_version": PROTOCOL_VERSION, "version": PROTOCOL_VERSION + 1}
+    assert not isinstance(add_node(JoinRequests(node), **versions), Failure)
 
 
 def test_a_tool_need_not_state_a_protocol_version(node: Any) -> None:

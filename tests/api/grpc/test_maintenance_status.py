@@ -150,7 +150,8 @@ def test_the_status_contains_every_field(run: Run) -> None:
         ],
         tree_drifts=13,
         downtime_ms_max=14,
-        shared_settings={"protocol version": header.version},
+        cluster_version=header.version,
+        newest_protocol_version=header.newest_version,
         gc=pb.GCStatus(tombstones_waiting={"default": 31}, waits_for={"n3": 2}),
         disk_full=True,
     )

@@ -14,11 +14,11 @@ from dynakv.api.grpc import node_internal
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse, PutResponse, ReplicateRequest
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,
@@ -122,7 +122,7 @@ def test_an_unknown_request_kind_is_unsupported(node: Any, run: Run) -> None:
 def test_only_the_header_of_another_version_reaches_the_node(
     node: Any, run: Run, version: int
 ) -> None:
-    header = Header(version, "n2", 1, 2, 3, 4, 5)
+    header = Header(version, "n2", 1, 2, 3, 4, 5, 0, version)
 
     async def scenario() -> None:
         async with serving(node) as (_, exchange):

@@ -5,10 +5,11 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.messages.effects import Now
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
-from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from tests.support.cluster import START, Cluster, failure_of, get_response_of, put_response_of
 
 
@@ -86,7 +87,7 @@ def test_a_peer_with_another_protocol_version_is_down_and_logged_once(version: i
     (reason,) = [
         event.fields["reason"] for event in cluster.events if event.event == "peer_incompatible"
     ]
-    assert f"uses version {version} of the peer protocol" in str(reason)
+    assert f"it uses protocol version {version}" in str(reason)
     assert f"this node uses version {PROTOCOL_VERSION}" in str(reason)
     refusal = failure_of(cluster.put(b"k", b"v")).reason
     assert refusal == f"node n1 is not accepting requests because peer n2 is incompatible: {reason}"

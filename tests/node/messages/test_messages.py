@@ -2,8 +2,9 @@
 
 from dynakv import limits
 from dynakv.codec import frame as codec_frame
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.node.messages.client import ResponseBudget
-from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.messages.peer import Header
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse
 
 

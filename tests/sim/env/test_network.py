@@ -4,9 +4,9 @@ from dataclasses import replace
 from random import Random
 
 from dynakv.core.record import is_intact, make_expiry_record, make_record
+from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import (
-    PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,

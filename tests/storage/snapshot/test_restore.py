@@ -283,14 +283,14 @@ def test_a_snapshot_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
     connection = pages.connect(source, "create", PUBLIC_KEY)
     connection.execute("PRAGMA user_version = 99")
     connection.close()
-    with pytest.raises(UsageError, match="has format 99, and this version of DynaKV reads only"):
+    with pytest.raises(UsageError, match="has format 99, and this release of DynaKV reads at most"):
         restore(tmp_path / "d", source)
 
 
 def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
     set_format(source, 4)
-    with pytest.raises(UsageError, match="has format 4, and this version"):
+    with pytest.raises(UsageError, match="has format 4, and this release"):
         restore(tmp_path / "new", source)
 
 

@@ -19,11 +19,13 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
+from dynakv.core.versions import OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION
 from dynakv.errors import StorageError
 from dynakv.security.encryption import PUBLIC_KEY
 from dynakv.storage import node_metadata
 from dynakv.storage.sqlite import pages
 from dynakv.storage.sqlite.identity import find_mismatch
+from dynakv.storage.sqlite.schema import FORMAT
 from dynakv.storage.sqlite.store import Store
 
 
@@ -69,6 +71,21 @@ def test_another_node_is_rejected_and_its_start_is_not_counted(tmp_path: Path) -
     expected = f"data directory {tmp_path} belongs to node 'n1', not 'n2'"
     assert open_error(tmp_path, layout_of(), "n2") == expected
     assert open_and_close(tmp_path, layout_of()).starts == 2
+
+
+@pytest.mark.parametrize(
+    ("version", "remedy"),
+    [
+        (PROTOCOL_VERSION + 1, "cannot be downgraded"),
+        (OLDEST_PROTOCOL_VERSION - 1, "one release at a time"),
+    ],
+)
+def test_an_unsupported_cluster_version_is_rejected(
+    tmp_path: Path, version: int, remedy: str
+) -> None:
+    message = open_error(tmp_path, replace(layout_of(), cluster_version=version))
+    assert f"the cluster version is {version}" in message
+    assert remedy in message
 
 
 def test_a_member_list_with_an_unknown_node_is_rejected(tmp_path: Path) -> None:
@@ -154,10 +171,11 @@ def execute_sql(path: Path, statement: str) -> None:
     ("statement", "reason"),
     [
         (
-            "PRAGMA user_version = 9",
+            "PRAGMA user_version = 99",
             (
-                "database {path}/dynakv.db has format 9, and this version of DynaKV reads only "
-                "format 8"
+                "database {path}/dynakv.db has format 99, and this release of DynaKV reads at most"
+                f" format {FORMAT}. Data cannot be downgraded, so run the newer release that wrote"
+                " it"
             ),
         ),
         ("PRAGMA user_version = 0", "database {path}/dynakv.db is corrupt: its format number is 0"),

@@ -51,7 +51,8 @@ def format_table(
     health, _, rest = status.summary.partition(" ")
     lines = [f"{colorize(health, _COLORS[status.health] if color else None)} {rest}"]
     if status.layout_agreement:
-        lines.append(f"{status.layout_agreement}; cluster ID {status.cluster_id}")
+        version = f"; cluster version {status.cluster_version}" if status.cluster_version else ""
+        lines.append(f"{status.layout_agreement}; cluster ID {status.cluster_id}{version}")
     lines += _expiry_lines(status.nodes)
     if status.nodes:
         lines += ["", *_node_lines(status.nodes, color=color)]
