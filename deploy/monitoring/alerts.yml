@@ -167,6 +167,19 @@ groups:
           summary: "{{ $labels.instance }} gives every client full access although the cluster has users."
           runbook_url: docs/operations/runbook.md#dynakvauthenticationoff
 
+      # The limit suits a daily backup. A cluster without any backup counts from the start of its nodes.
+      - alert: DynaKVBackupOverdue
+        expr: |
+          time() - max by (job) (dynakv_last_backup_timestamp_seconds > 0) > 26 * 3600
+          or max by (job) (dynakv_uptime_seconds) > 26 * 3600
+            and max by (job) (dynakv_last_backup_timestamp_seconds) == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has had no complete backup for {{ $value | humanizeDuration }}."
+          runbook_url: docs/operations/runbook.md#dynakvbackupoverdue
+
       - alert: DynaKVCertificate
         expr: max without (kind) (dynakv_problem{kind=~"certificate_expiring|certificate_reload_failed"}) == 1
         for: 5m

@@ -325,3 +325,36 @@ tests:
             exp_annotations:
               summary: a has not completed a repair with node n2 for 1h 31m 0s.
               runbook_url: docs/operations/runbook.md#dynakvrepairoverdue
+
+  - name: One backup is old, one is recent, and an old and a new cluster have none
+    interval: 5m
+    input_series:
+      - series: dynakv_last_backup_timestamp_seconds{job="old", instance="a"}
+        values: 3600x340
+      - series: dynakv_last_backup_timestamp_seconds{job="recent", instance="b"}
+        values: 3600x340
+      - series: dynakv_last_backup_timestamp_seconds{job="recent", instance="c"}
+        values: 3600x299 90000x40
+      - series: dynakv_uptime_seconds{job="recent", instance="c"}
+        values: 0+300x340
+      - series: dynakv_last_backup_timestamp_seconds{job="never", instance="d"}
+        values: 0x340
+      - series: dynakv_uptime_seconds{job="never", instance="d"}
+        values: 0+300x340
+      - series: dynakv_last_backup_timestamp_seconds{job="new", instance="e"}
+        values: _x300 0x40
+      - series: dynakv_uptime_seconds{job="new", instance="e"}
+        values: _x300 0+300x40
+    alert_rule_test:
+      - { alertname: DynaKVBackupOverdue, eval_time: 26h, exp_alerts: [] }
+      - alertname: DynaKVBackupOverdue
+        eval_time: 28h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: old }
+            exp_annotations:
+              summary: The cluster has had no complete backup for 1d 3h 0m 0s.
+              runbook_url: docs/operations/runbook.md#dynakvbackupoverdue
+          - exp_labels: { severity: warning, job: never }
+            exp_annotations:
+              summary: The cluster has had no complete backup for 1d 4h 0m 0s.
+              runbook_url: docs/operations/runbook.md#dynakvbackupoverdue

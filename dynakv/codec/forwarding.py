@@ -18,6 +18,8 @@ from dynakv.errors import PeerError
 from dynakv.node.messages.raft import (
     ForwardCountRequest,
     ForwardCountResponse,
+    ForwardExportRequest,
+    ForwardExportResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -211,6 +213,29 @@ def _decode_count_response(wire: pb.ForwardCountResponse) -> ForwardCountRespons
     return ForwardCountResponse(_decode_status(wire.status), keys, wire.leader, wire.expiring)
 
 
+# --- Exports ---------------------------------------------------------------------------------
+
+
+def _fill_export_request(out: pb.ForwardExportRequest, request: ForwardExportRequest) -> None:
+    out.keyspace, out.group = request.keyspace, request.group
+    out.view_id, out.page = request.view_id, request.page
+
+
+def _decode_export_request(wire: pb.ForwardExportRequest) -> ForwardExportRequest:
+    return ForwardExportRequest(wire.keyspace, wire.group, wire.view_id, wire.page)
+
+
+def _fill_export_response(out: pb.ForwardExportResponse, response: ForwardExportResponse) -> None:
+    out.status, out.node = _STATUS_TO_PROTO[response.status], response.node
+    out.view_id, out.index, out.last = response.view_id, response.index, response.last
+    fill_records(out.records, response.records)
+
+
+def _decode_export_response(wire: pb.ForwardExportResponse) -> ForwardExportResponse:
+    status, records = _decode_status(wire.status), decode_present_records(wire.records)
+    return ForwardExportResponse(status, wire.node, wire.view_id, wire.index, records, wire.last)
+
+
 CODECS: Final = (
     MessageCodec(
         "forward_propose",
@@ -233,5 +258,10 @@ CODECS: Final = (
         "forward_count",
         Converter(ForwardCountRequest, _fill_count_request, _decode_count_request),
         Converter(ForwardCountResponse, _fill_count_response, _decode_count_response),
+    ),
+    MessageCodec(
+        "forward_export",
+        Converter(ForwardExportRequest, _fill_export_request, _decode_export_request),
+        Converter(ForwardExportResponse, _fill_export_response, _decode_export_response),
     ),
 )

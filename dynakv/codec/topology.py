@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from dynakv.codec import layout
 from dynakv.codec.message_codec import Converter, MessageCodec
 from dynakv.core.auth.changes import AuthChange
-from dynakv.core.topology.changes import ChangeRing, LayoutChange, RevertRing
+from dynakv.core.topology.changes import ChangeRing, LayoutChange, RecordBackup, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import LastBackup
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.node.messages.topology import (
     FetchLayoutRequest,
@@ -49,6 +50,8 @@ def _fill_propose_request(out: pb.ProposeLayoutRequest, request: ProposeLayoutRe
             out.ring.CopyFrom(layout.encode_change_ring(change))
         case RevertRing():
             out.revert.CopyFrom(layout.encode_revert_ring(change))
+        case RecordBackup(backup):
+            out.backup.name, out.backup.started_ms = backup.name, backup.started_ms
         case _:
             out.auth = msgpack.encode(change)
 
@@ -71,6 +74,9 @@ def _decode_propose_request(wire: pb.ProposeLayoutRequest) -> ProposeLayoutReque
                 change = layout.decode_change_ring(wire.ring, wire.timeout_ms)
             case "revert":
                 change = layout.decode_revert_ring(wire.revert, wire.timeout_ms)
+            case "backup":
+                backup = LastBackup(wire.backup.name, wire.backup.started_ms)
+                change = RecordBackup(backup, wire.timeout_ms)
             case "auth":
                 change = msgpack.decode(wire.auth, type=AuthChange)
                 change = replace(change, timeout_ms=wire.timeout_ms)

@@ -179,3 +179,17 @@ EXPIRED_PAGE_GROWTH: Final = 8
 # Lifetime of the marker that the Redis command WATCH stores for an absent key. A transaction that
 # starts later than this after its WATCH may be aborted although the key has not changed.
 WATCH_MARKER_MS: Final = 10 * 60_000
+
+# Rows and value bytes in one page of a backup. The group applies nothing while a page is read.
+EXPORT_PAGE_ROWS_MAX: Final = 1_024
+EXPORT_PAGE_BYTES_MAX: Final = 512 << 10
+
+# Views of Raft groups that one node keeps for backups. Another view replaces the one that has been
+# unused for the longest time, which usually belongs to an interrupted backup.
+EXPORT_VIEWS_MAX: Final = 32
+
+# Total size of the old row versions that these views keep because the rows were overwritten.
+EXPORT_VIEWS_BYTES_MAX: Final = 64 << 20
+
+# A view is closed if no page is requested for this long. It allows for a slow or throttled upload.
+EXPORT_VIEW_IDLE_MS: Final = 300_000

@@ -91,3 +91,6 @@ JOIN_REQUEST_INTERVAL_MS: Final = 1_000
 # The timeout of a change of the keyspaces or members, unless the caller sets one. It is long
 # because several nodes must write to disk.
 CHANGE_TIMEOUT_MS: Final = 10_000
+
+# The name of the last backup, which is part of the layout.
+BACKUP_NAME_BYTES_MAX: Final = 128

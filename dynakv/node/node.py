@@ -38,6 +38,7 @@ from dynakv.node.coordinator.count import QuorumCount
 from dynakv.node.coordinator.expire import ExpireBatch
 from dynakv.node.coordinator.replicate import replicate
 from dynakv.node.coordinator.scan import QuorumScan
+from dynakv.node.export import Exporter
 from dynakv.node.hints.service import HintService
 from dynakv.node.membership.gossip import Gossiper
 from dynakv.node.membership.handler import MembershipHandler
@@ -51,6 +52,7 @@ from dynakv.node.messages.client import (
     ErrorResponse,
     ExecuteRequest,
     ExpireRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     PutRequest,
@@ -176,6 +178,7 @@ class Node:
 
         # Client requests.
         self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
+        self._exporter = Exporter(ctx, self._replica, self.raft.export)
         self._batcher = RequestBatcher(
             ctx, self._replica, self._hints.record_missed_write, self._timestamps
         )
@@ -456,7 +459,8 @@ class Node:
     def _serve(self, call_id: int, request: DataRequest) -> None:
         """Validate a client's request and pass it to the Raft service or the coordinator."""
         ctx = self._ctx
-        ctx.runtime.throttle.count_request()
+        if not isinstance(request, ExportRequest):
+            ctx.runtime.throttle.count_request()
         failure = validate_request(ctx, request)
         if failure is not None:
             if request.keyspace in ctx.topology.by_name:
@@ -466,7 +470,9 @@ class Node:
             return
         placement = ctx.topology.by_name[request.keyspace]
         deadline_ms = ctx.runtime.deadline(request.timeout_ms)
-        if placement.raft:
+        if isinstance(request, ExportRequest):
+            self._exporter.serve(call_id, request, placement, deadline_ms)
+        elif placement.raft:
             self.raft.serve(call_id, request, placement, deadline_ms)
         elif wait_ms := stamp_wait_ms(ctx, _newest_timestamp(request)):
             self._serve_later(call_id, request, wait_ms, deadline_ms)
@@ -516,15 +522,14 @@ class Node:
                     deadline_ms,
                 ).start()
             case ListRequest():
-                QuorumScan(ctx, self._replica, call_id, request, deadline_ms).start()
+                respond = partial(ctx.runtime.send_response, call_id)
+                QuorumScan(ctx, self._replica, request, deadline_ms, respond).start()
             case CountRequest():
                 QuorumCount(ctx, call_id, request, deadline_ms).start()
             case ReplicateRequest():
                 replicate(ctx, self._replica, call_id, request, deadline_ms)
-            case ExecuteRequest():
-                raise AssertionError(
-                    "validation rejects an ExecuteRequest in a leaderless keyspace"
-                )
+            case ExecuteRequest() | ExportRequest():
+                raise AssertionError("the coordinator does not serve this kind of request")
             case _:
                 assert_never(request)
 

@@ -15,6 +15,7 @@ from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.stats import StatsReport
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.hlc import wall_ms_of
+from dynakv.core.topology.layout import LastBackup
 from dynakv.node.hints.store import HintStats
 from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.host import RaftHost
@@ -98,6 +99,7 @@ class NodeStatus(Struct, frozen=True):
     problems: list[Problem] = []
     raft_logs_bytes: int = 0  # The memory of the logs and outgoing snapshots of all Raft groups.
     merkle_trees_bytes: int = 0
+    last_backup: LastBackup | None = None  # The cluster's last complete backup.
 
 
 class QueueStats(Struct, frozen=True):
@@ -244,6 +246,7 @@ def build_node_status(
         commit_sequence=commit_sequence,
         layout_digest=ctx.topology.layout_digest,
         newest_epoch=ctx.topology.newest_epoch,
+        last_backup=ctx.topology.layout.last_backup,
         clock_in_sync=clock_monitor.in_sync,
         clock_jumps=clock_monitor.jumps,
         disk_full=ctx.store.is_low_on_space,

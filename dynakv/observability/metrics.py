@@ -165,6 +165,11 @@ def _node(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     yield _gauge("uptime_seconds", "Time since this node started.", status.uptime_ms / 1000)
     yield _gauge("layout_epoch", "The version of this node's cluster layout.", snapshot.epoch)
     yield _gauge("cluster_members", "Members in that layout.", len(status.node.peers) + 1)
+    yield _gauge(
+        "last_backup_timestamp_seconds",
+        "The Unix time at which the cluster's last complete backup began, or 0 if there is none.",
+        0 if status.node.last_backup is None else status.node.last_backup.started_ms / 1000,
+    )
     kinds = {problem.kind for problem in status.node.problems}
     yield _gauge(
         "problem",

@@ -26,6 +26,7 @@ from dynakv.node.messages.client import (
     ErrorResponse,
     ExecuteRequest,
     ExpireRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     PutRequest,
@@ -47,10 +48,12 @@ _OPERATIONS: Final[dict[type, str]] = {
     ExpireRequest: "expire",
     ListRequest: "list",
     CountRequest: "count",
+    ExportRequest: "export",
     ExecuteRequest: "execute",
     ReplicateRequest: "replicate",
 }
 _READS: Final = ("get", "list", "count")
+_BULK: Final = ("export",)  # These slow operations would distort the latency in the node's status.
 
 Labels = tuple[str, str, str]  # The API, the operation and the keyspace.
 
@@ -234,7 +237,7 @@ class RequestStats:
             second.errors += count
             if error.retry != "never":
                 request.error = error
-        elif elapsed_us is not None:
+        elif elapsed_us is not None and request.series.labels[1] not in _BULK:
             is_read = request.series.labels[1] in _READS
             (second.reads if is_read else second.writes).observe(elapsed_us, count)
 

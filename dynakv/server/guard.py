@@ -14,7 +14,7 @@ from msgspec import to_builtins
 from dynakv import limits
 from dynakv.core.auth.changes import describe_auth_change
 from dynakv.core.caller import Caller
-from dynakv.core.topology.changes import LayoutChange, RingRequest
+from dynakv.core.topology.changes import LayoutChange, RecordBackup, RingRequest
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
@@ -26,6 +26,7 @@ from dynakv.node.messages.client import (
     DataRequest,
     ErrorResponse,
     ExecuteRequest,
+    ExportRequest,
     ListRequest,
     PutRequest,
     ReplicateRequest,
@@ -87,7 +88,7 @@ def _operation_of(message: ClientRequest) -> str:
 
 def _details_of(change: LayoutChange) -> dict[str, object]:
     """Return the fields of a layout change that may be logged."""
-    if isinstance(change, KeyspaceChange | RingRequest):
+    if isinstance(change, KeyspaceChange | RingRequest | RecordBackup):
         details: dict[str, object] = to_builtins(change)
         del details["timeout_ms"]
         return _truncate_texts(details)
@@ -111,6 +112,8 @@ def _keys_of(message: DataRequest) -> list[bytes]:
             return [operation.key for batch in message.batches for operation in batch]
         case ListRequest() | CountRequest():
             return [message.start] if message.start else []
+        case ExportRequest():
+            return []
         case ReplicateRequest():
             return [message.key]
         case _:

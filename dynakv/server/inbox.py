@@ -21,6 +21,7 @@ from dynakv.node.messages.client import (
     ClientResponse,
     CountRequest,
     ExecuteRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     PutRequest,
@@ -81,6 +82,9 @@ class ClientQueue:
         # Writes wait for disks and reads usually do not, so they are queued separately.
         self._reads: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms)
         self._writes: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms, causes_fsync=True)
+        # The pages of a backup take long, and the requests of other clients must not wait for them.
+        self._bulk: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms)
+        self._batchers = (self._reads, self._writes, self._bulk)
 
     def unanswered(self) -> int:
         """Return the number of unanswered keys. Large values count as additional keys."""
@@ -97,11 +101,10 @@ class ClientQueue:
         """Queue a request, or return False if too much work is already waiting."""
         count = tracked.entries
         size_in_keys = _value_bytes(message) // limits.server.BYTES_PER_KEY
-        batcher = (
-            self._reads
-            if isinstance(message, GetRequest | ListRequest | CountRequest)
-            else self._writes
-        )
+        if isinstance(message, GetRequest | ListRequest | CountRequest):
+            batcher = self._reads
+        else:
+            batcher = self._bulk if isinstance(message, ExportRequest) else self._writes
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
         if self._unanswered + count + size_in_keys > limits.server.CLIENT_KEYS_MAX:
             return False
@@ -111,18 +114,20 @@ class ClientQueue:
             return False
         self._unanswered += count + size_in_keys
         self._pending[call_id] = pending
-        due_s = now_s + timeout_ms / 1000 / limits.server.BATCH_DEADLINE_DIVISOR
+        due_s = now_s
+        if batcher is not self._bulk:  # A page gains nothing by waiting for other pages.
+            due_s += timeout_ms / 1000 / limits.server.BATCH_DEADLINE_DIVISOR
         batcher.append((call_id, message, None, now_s + timeout_ms / 1000), count, due_s)
         return True
 
     def wait_s(self, now_s: float) -> float | None:
         """Return the seconds until the next batch is due (0 for now), or None if idle."""
-        waits = [batcher.wait_s(now_s) for batcher in (self._reads, self._writes) if batcher.queue]
+        waits = [batcher.wait_s(now_s) for batcher in self._batchers if batcher.queue]
         return min(waits) if waits else None
 
     def due_batches(self, now_s: float) -> Iterator[Iterator[QueuedRequest]]:
         """Yield an iterator over each batch that is due. Unconsumed requests stay queued."""
-        for batcher in (self._reads, self._writes):
+        for batcher in self._batchers:
             if batcher.queue and not batcher.wait_s(now_s):
                 yield self._take_batch(batcher, now_s)
 

@@ -1,3 +1,4 @@
+from dynakv.v1 import backup_pb2 as _backup_pb2
 from dynakv.v1 import keyspaces_pb2 as _keyspaces_pb2
 from dynakv.v1 import ring_pb2 as _ring_pb2
 from dynakv.v1 import ring_changes_pb2 as _ring_changes_pb2
@@ -193,7 +194,7 @@ class Frame(_message.Message):
     def __init__(self, header: _Optional[_Union[Header, _Mapping]] = ..., requests: _Optional[_Iterable[_Union[PeerRequest, _Mapping]]] = ..., responses: _Optional[_Iterable[_Union[PeerResponse, _Mapping]]] = ...) -> None: ...
 
 class PeerRequest(_message.Message):
-    __slots__ = ("call_id", "timeout_ms", "trace_contexts", "replica_write", "replica_read", "heartbeat", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "forward_count", "ping", "ping_req", "push_pull")
+    __slots__ = ("call_id", "timeout_ms", "trace_contexts", "replica_write", "replica_read", "heartbeat", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "forward_count", "forward_export", "ping", "ping_req", "push_pull")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     TRACE_CONTEXTS_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +221,7 @@ class PeerRequest(_message.Message):
     RAFT_COPY_FIELD_NUMBER: _ClassVar[int]
     RAFT_RESTART_FIELD_NUMBER: _ClassVar[int]
     FORWARD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_EXPORT_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     PING_REQ_FIELD_NUMBER: _ClassVar[int]
     PUSH_PULL_FIELD_NUMBER: _ClassVar[int]
@@ -249,13 +251,14 @@ class PeerRequest(_message.Message):
     raft_copy: RaftCopyRequest
     raft_restart: RaftRestartRequest
     forward_count: ForwardCountRequest
+    forward_export: ForwardExportRequest
     ping: GossipPing
     ping_req: PingReq
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., trace_contexts: _Optional[bytes] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashRequest, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyRequest, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartRequest, _Mapping]] = ..., forward_count: _Optional[_Union[ForwardCountRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., trace_contexts: _Optional[bytes] = ..., replica_write: _Optional[_Union[ReplicaWriteRequest, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadRequest, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatRequest, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanRequest, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareRequest, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsRequest, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceRequest, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkRequest, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutRequest, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutRequest, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutRequest, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusRequest, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountRequest, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchRequest, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeRequest, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadRequest, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkRequest, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinRequest, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashRequest, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyRequest, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartRequest, _Mapping]] = ..., forward_count: _Optional[_Union[ForwardCountRequest, _Mapping]] = ..., forward_export: _Optional[_Union[ForwardExportRequest, _Mapping]] = ..., ping: _Optional[_Union[GossipPing, _Mapping]] = ..., ping_req: _Optional[_Union[PingReq, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerResponse(_message.Message):
-    __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "forward_count", "ping", "ping_req", "push_pull")
+    __slots__ = ("call_id", "replica_write", "replica_read", "heartbeat", "failure", "replica_scan", "merkle_compare", "key_digests", "gc_fence", "gc_watermark", "propose_layout", "push_layout", "fetch_layout", "rebalance_status", "replica_count", "raft_batch", "forward_propose", "forward_read", "forward_scan", "snapshot_chunk", "raft_join", "raft_hash", "raft_copy", "raft_restart", "forward_count", "forward_export", "ping", "ping_req", "push_pull")
     CALL_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_WRITE_FIELD_NUMBER: _ClassVar[int]
     REPLICA_READ_FIELD_NUMBER: _ClassVar[int]
@@ -281,6 +284,7 @@ class PeerResponse(_message.Message):
     RAFT_COPY_FIELD_NUMBER: _ClassVar[int]
     RAFT_RESTART_FIELD_NUMBER: _ClassVar[int]
     FORWARD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_EXPORT_FIELD_NUMBER: _ClassVar[int]
     PING_FIELD_NUMBER: _ClassVar[int]
     PING_REQ_FIELD_NUMBER: _ClassVar[int]
     PUSH_PULL_FIELD_NUMBER: _ClassVar[int]
@@ -309,10 +313,11 @@ class PeerResponse(_message.Message):
     raft_copy: RaftCopyResponse
     raft_restart: RaftRestartResponse
     forward_count: ForwardCountResponse
+    forward_export: ForwardExportResponse
     ping: Ack
     ping_req: PingReqAck
     push_pull: PushPull
-    def __init__(self, call_id: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadResponse, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanResponse, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareResponse, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsResponse, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceResponse, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkResponse, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutResponse, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutResponse, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutResponse, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusResponse, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountResponse, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchResponse, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeResponse, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadResponse, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanResponse, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkResponse, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinResponse, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashResponse, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyResponse, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartResponse, _Mapping]] = ..., forward_count: _Optional[_Union[ForwardCountResponse, _Mapping]] = ..., ping: _Optional[_Union[Ack, _Mapping]] = ..., ping_req: _Optional[_Union[PingReqAck, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
+    def __init__(self, call_id: _Optional[int] = ..., replica_write: _Optional[_Union[ReplicaWriteResponse, _Mapping]] = ..., replica_read: _Optional[_Union[ReplicaReadResponse, _Mapping]] = ..., heartbeat: _Optional[_Union[PeerHeartbeatResponse, _Mapping]] = ..., failure: _Optional[_Union[PeerFailure, _Mapping]] = ..., replica_scan: _Optional[_Union[ReplicaScanResponse, _Mapping]] = ..., merkle_compare: _Optional[_Union[MerkleCompareResponse, _Mapping]] = ..., key_digests: _Optional[_Union[KeyDigestsResponse, _Mapping]] = ..., gc_fence: _Optional[_Union[GCFenceResponse, _Mapping]] = ..., gc_watermark: _Optional[_Union[GCWatermarkResponse, _Mapping]] = ..., propose_layout: _Optional[_Union[ProposeLayoutResponse, _Mapping]] = ..., push_layout: _Optional[_Union[PushLayoutResponse, _Mapping]] = ..., fetch_layout: _Optional[_Union[FetchLayoutResponse, _Mapping]] = ..., rebalance_status: _Optional[_Union[RebalanceStatusResponse, _Mapping]] = ..., replica_count: _Optional[_Union[ReplicaCountResponse, _Mapping]] = ..., raft_batch: _Optional[_Union[RaftBatchResponse, _Mapping]] = ..., forward_propose: _Optional[_Union[ForwardProposeResponse, _Mapping]] = ..., forward_read: _Optional[_Union[ForwardReadResponse, _Mapping]] = ..., forward_scan: _Optional[_Union[ForwardScanResponse, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunkResponse, _Mapping]] = ..., raft_join: _Optional[_Union[RaftJoinResponse, _Mapping]] = ..., raft_hash: _Optional[_Union[RaftHashResponse, _Mapping]] = ..., raft_copy: _Optional[_Union[RaftCopyResponse, _Mapping]] = ..., raft_restart: _Optional[_Union[RaftRestartResponse, _Mapping]] = ..., forward_count: _Optional[_Union[ForwardCountResponse, _Mapping]] = ..., forward_export: _Optional[_Union[ForwardExportResponse, _Mapping]] = ..., ping: _Optional[_Union[Ack, _Mapping]] = ..., ping_req: _Optional[_Union[PingReqAck, _Mapping]] = ..., push_pull: _Optional[_Union[PushPull, _Mapping]] = ...) -> None: ...
 
 class PeerFailure(_message.Message):
     __slots__ = ("reason",)
@@ -856,13 +861,42 @@ class ForwardCountResponse(_message.Message):
     expiring: int
     def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., keys: _Optional[int] = ..., leader: _Optional[str] = ..., expiring: _Optional[int] = ...) -> None: ...
 
+class ForwardExportRequest(_message.Message):
+    __slots__ = ("keyspace", "group", "view_id", "page")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    VIEW_ID_FIELD_NUMBER: _ClassVar[int]
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    keyspace: int
+    group: int
+    view_id: int
+    page: int
+    def __init__(self, keyspace: _Optional[int] = ..., group: _Optional[int] = ..., view_id: _Optional[int] = ..., page: _Optional[int] = ...) -> None: ...
+
+class ForwardExportResponse(_message.Message):
+    __slots__ = ("status", "node", "view_id", "index", "records", "last")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    VIEW_ID_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    status: RaftResult
+    node: str
+    view_id: int
+    index: int
+    records: Records
+    last: bool
+    def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., node: _Optional[str] = ..., view_id: _Optional[int] = ..., index: _Optional[int] = ..., records: _Optional[_Union[Records, _Mapping]] = ..., last: bool = ...) -> None: ...
+
 class ProposeLayoutRequest(_message.Message):
-    __slots__ = ("create", "alter", "drop", "ring", "revert", "auth", "timeout_ms")
+    __slots__ = ("create", "alter", "drop", "ring", "revert", "backup", "auth", "timeout_ms")
     CREATE_FIELD_NUMBER: _ClassVar[int]
     ALTER_FIELD_NUMBER: _ClassVar[int]
     DROP_FIELD_NUMBER: _ClassVar[int]
     RING_FIELD_NUMBER: _ClassVar[int]
     REVERT_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
     AUTH_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     create: _keyspaces_pb2.CreateKeyspaceRequest
@@ -870,9 +904,10 @@ class ProposeLayoutRequest(_message.Message):
     drop: _keyspaces_pb2.DropKeyspaceRequest
     ring: _ring_changes_pb2.ChangeRingRequest
     revert: _ring_changes_pb2.RevertRingRequest
+    backup: _backup_pb2.RecordBackupRequest
     auth: bytes
     timeout_ms: int
-    def __init__(self, create: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., alter: _Optional[_Union[_keyspaces_pb2.AlterKeyspaceRequest, _Mapping]] = ..., drop: _Optional[_Union[_keyspaces_pb2.DropKeyspaceRequest, _Mapping]] = ..., ring: _Optional[_Union[_ring_changes_pb2.ChangeRingRequest, _Mapping]] = ..., revert: _Optional[_Union[_ring_changes_pb2.RevertRingRequest, _Mapping]] = ..., auth: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, create: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., alter: _Optional[_Union[_keyspaces_pb2.AlterKeyspaceRequest, _Mapping]] = ..., drop: _Optional[_Union[_keyspaces_pb2.DropKeyspaceRequest, _Mapping]] = ..., ring: _Optional[_Union[_ring_changes_pb2.ChangeRingRequest, _Mapping]] = ..., revert: _Optional[_Union[_ring_changes_pb2.RevertRingRequest, _Mapping]] = ..., backup: _Optional[_Union[_backup_pb2.RecordBackupRequest, _Mapping]] = ..., auth: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class ProposeLayoutResponse(_message.Message):
     __slots__ = ("epoch", "keyspace_id", "kind", "reason")

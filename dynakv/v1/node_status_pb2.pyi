@@ -25,7 +25,7 @@ class GetNodeStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetNodeStatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "cluster_version", "newest_protocol_version", "advertised", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "differing_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "shared_settings", "problems", "tls")
+    __slots__ = ("node_id", "version", "cluster_version", "newest_protocol_version", "advertised", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "differing_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "shared_settings", "problems", "tls", "last_backup_started_ms", "last_backup_name")
     class AdvertisedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +80,8 @@ class GetNodeStatusResponse(_message.Message):
     SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     TLS_FIELD_NUMBER: _ClassVar[int]
+    LAST_BACKUP_STARTED_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_BACKUP_NAME_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     version: str
     cluster_version: int
@@ -113,7 +115,9 @@ class GetNodeStatusResponse(_message.Message):
     shared_settings: _containers.ScalarMap[str, int]
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
     tls: TlsStatus
-    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ..., newest_protocol_version: _Optional[int] = ..., advertised: _Optional[_Mapping[str, str]] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., differing_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ...) -> None: ...
+    last_backup_started_ms: int
+    last_backup_name: str
+    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ..., newest_protocol_version: _Optional[int] = ..., advertised: _Optional[_Mapping[str, str]] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., differing_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., last_backup_started_ms: _Optional[int] = ..., last_backup_name: _Optional[str] = ...) -> None: ...
 
 class TlsStatus(_message.Message):
     __slots__ = ("certificate_expires_ms", "ca_expires_ms", "failed_handshakes")

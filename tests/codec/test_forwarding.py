@@ -20,6 +20,8 @@ from dynakv.node.messages.peer import PeerRequest, PeerResponse
 from dynakv.node.messages.raft import (
     ForwardCountRequest,
     ForwardCountResponse,
+    ForwardExportRequest,
+    ForwardExportResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -58,6 +60,7 @@ def test_requests_and_responses_round_trip() -> None:
         ForwardCountRequest(1, 2, 3, b"", b"c"),
         ForwardScanRequest(1, 2, 3, b"a", b"b", None, 10, True),
         ForwardScanRequest(1, 2, 3, b"a", None, b"c", 10, False),
+        ForwardExportRequest(1, 2, 3, 4),
         SnapshotChunkRequest(1, 2, 3, 4),
     ]
     responses: list[PeerResponse] = [
@@ -69,6 +72,8 @@ def test_requests_and_responses_round_trip() -> None:
         ForwardCountResponse(RaftResult.NOT_LEADER, None, "n2"),
         ForwardScanResponse(RaftResult.BUSY, [RECORD], b"k", ""),
         ForwardScanResponse(RaftResult.OK, [], None, ""),
+        ForwardExportResponse(RaftResult.OK, "n1", 1, 2, [RECORD], last=True),
+        ForwardExportResponse(RaftResult.NOT_LEADER),
         SnapshotChunkResponse(
             False, [RECORD], [(5, encode_session(ClientSession(1, 2, ())))], True
         ),

@@ -195,12 +195,14 @@ class Operation(NamedTuple):
         request: Whatever the API's `attempt` function needs.
         may_fail: True if the operation is harmless only because the node rejects it for another
             reason after it was authorized.
+        returns_hashes: True if the allowed users may receive password hashes.
     """
 
     name: str
     allowed: frozenset[str]
     request: Any
     may_fail: bool = False
+    returns_hashes: bool = False
 
 
 # Runs an operation as a member of `EVERYBODY`. It returns the outcome, and everything that the user
@@ -227,6 +229,8 @@ async def check_matrix(
         if access not in expected:
             problems.append(f"{operation.name} as {user}: {access.value}: {received[:300]!r}")
         secrets = dict(_SECRETS)
+        if operation.returns_hashes:
+            secrets[b"$argon2"] = operation.allowed
         if HIDDEN_KEYSPACE not in f"{operation.name} {operation.request}":
             secrets[HIDDEN_KEYSPACE.encode()] = MONITORS
         problems.extend(

@@ -46,29 +46,16 @@ from dynakv.errors import Failure, UsageError
 from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
-    ChangeResponse,
     ClientRequest,
+    ClientResponse,
     CountResponse,
-    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
-    GetResponse,
     ListRequest,
     ListResponse,
-    PutResponse,
 )
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
-
-_SuccessResponse = (
-    PutResponse
-    | GetResponse
-    | ExpireResponse
-    | ListResponse
-    | CountResponse
-    | ExecuteResponse
-    | ChangeResponse
-)
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["KVStore"]
 
@@ -301,9 +288,7 @@ class KVStore:
             return state
         return routing_state(state, rights)
 
-    async def _submit(
-        self, context: Context, message: ClientRequest
-    ) -> _SuccessResponse | ErrorResult:
+    async def _submit(self, context: Context, message: ClientRequest) -> ClientResponse | Failure:
         collector = submit(self._node, message, caller_of(context))
         if collector is None:
             return QUEUE_FULL

@@ -450,7 +450,10 @@ def _encode_load(status: ServerStatus) -> pb.LoadStatus:
 
 def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
     node = status.node
+    backup = node.last_backup
     return pb.GetNodeStatusResponse(
+        last_backup_started_ms=backup.started_ms if backup else 0,
+        last_backup_name=backup.name if backup else "",
         node_id=header.node_id,
         version=__version__,
         cluster_version=header.version,

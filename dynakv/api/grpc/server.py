@@ -22,6 +22,7 @@ from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.access import service as auth
 from dynakv.api.grpc.access.gate import CallGate
 from dynakv.api.grpc.access.recipient import RecipientGate
+from dynakv.api.grpc.backup import export
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
@@ -36,7 +37,7 @@ from dynakv.v1.ring_changes_pb2 import ChangeRingRequest
 Engine = Literal["nghttp2", "grpcio"]
 
 _CLIENT_SERVICES: Final = tuple(
-    module.SERVICE.full_name for module in (kv, cluster, maintenance, auth)
+    module.SERVICE.full_name for module in (kv, cluster, maintenance, auth, export)
 )
 
 _GRPCIO_OPTIONS: Final = (
@@ -154,7 +155,7 @@ async def serve_clients(
 ) -> Server:
     """Start the server for clients, with health checking and reflection.
 
-    It serves KVStore, Cluster, Maintenance and Auth, and initially reports its health as SERVING.
+    It serves KVStore, Cluster, Maintenance, Auth and Backup. Its initial health is SERVING.
 
     Args:
         node: The node that handles the requests.
@@ -184,6 +185,7 @@ async def serve_clients(
         maintenance.handlers(node, admin, wall_ms, snapshots, node.access),
     )
     _add_service(server, auth.SERVICE.full_name, auth.handlers(node))
+    _add_service(server, export.SERVICE.full_name, export.ExportMethods(node, wall_ms).handlers())
     health_servicer = _Health()
     _add_service(server, health.SERVICE_NAME, health_servicer.handlers())
     _add_reflection(server, *_CLIENT_SERVICES, health.SERVICE_NAME)

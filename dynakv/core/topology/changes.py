@@ -26,6 +26,7 @@ from dynakv.core.topology.layout import (
     Join,
     Keyspace,
     KeyspaceId,
+    LastBackup,
     Layout,
     MemberChange,
     Mode,
@@ -64,8 +65,15 @@ class RevertRing(Struct, frozen=True, gc=False):
     if_staged: Staged | None = None
 
 
+class RecordBackup(Struct, frozen=True, gc=False):
+    """A request to record a complete backup, so that every node can report its age."""
+
+    backup: LastBackup
+    timeout_ms: int = 0
+
+
 RingRequest = ChangeRing | RevertRing
-LayoutChange = KeyspaceChange | RingRequest | AuthChange
+LayoutChange = KeyspaceChange | RingRequest | AuthChange | RecordBackup
 
 
 def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | None:
@@ -94,12 +102,28 @@ def apply_layout_change(layout: Layout, change: LayoutChange, keyspace_id: Keysp
     return result
 
 
-def _apply_request(layout: Layout, change: RingRequest | AuthChange) -> Layout | Failure:
+def _apply_request(
+    layout: Layout, change: RingRequest | AuthChange | RecordBackup
+) -> Layout | Failure:
     if isinstance(change, RingRequest):
         return _apply_ring_request(layout, change)
     epoch = layout.epoch + 1
+    if isinstance(change, RecordBackup):
+        return _check_backup(change.backup) or replace(
+            layout, epoch=epoch, last_backup=change.backup
+        )
     auth = apply_auth_change(layout.auth, change, epoch)
     return auth if isinstance(auth, Failure) else replace(layout, epoch=epoch, auth=auth)
+
+
+def _check_backup(backup: LastBackup) -> Failure | None:
+    size, size_max = len(backup.name.encode()), limits.topology.BACKUP_NAME_BYTES_MAX
+    if not 0 < size <= size_max or not backup.name.isprintable():
+        reason = f"name is {backup.name!r:.80}: 1 to {size_max} bytes of printable text are allowed"
+        return Failure(ErrorKind.INVALID, reason)
+    if backup.started_ms <= 0:
+        return Failure(ErrorKind.INVALID, "started_ms is 0: it must be a Unix time in ms")
+    return None
 
 
 def _apply_ring_request(layout: Layout, change: RingRequest) -> Layout | Failure:
@@ -260,6 +284,8 @@ def describe_subject(change: LayoutChange) -> str:
         return describe_auth_subject(change)
     if isinstance(change, ChangeRing | RevertRing):
         return "the ring"
+    if isinstance(change, RecordBackup):
+        return "the record of the last backup"
     return f"keyspace {keyspace_changes.name_of(change)!r}"
 
 

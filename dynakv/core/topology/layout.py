@@ -214,6 +214,13 @@ class RingChange(Struct, frozen=True):
     started_ms: int = 0
 
 
+class LastBackup(Struct, frozen=True):
+    """The backup of the cluster that was most recently reported as complete."""
+
+    name: str
+    started_ms: int  # Unix time. The backup has the writes that were acknowledged before then.
+
+
 class Layout(Struct, frozen=True):
     """The cluster metadata that all nodes agree on: members, keyspaces and replica placement.
 
@@ -242,6 +249,7 @@ class Layout(Struct, frozen=True):
     # The protocol version that all members use (`core/versions.py`). A new cluster starts with the
     # oldest one, so that initial members with adjacent releases compute the same first layout.
     cluster_version: int = OLDEST_PROTOCOL_VERSION
+    last_backup: LastBackup | None = None
 
     def has_dropped(self, keyspace_id: int, number: int) -> bool:
         """Return True if this layout records that a keyspace was dropped or a meta group replaced.

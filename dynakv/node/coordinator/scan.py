@@ -13,7 +13,7 @@ stored on a quorum of replicas.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import repeat
 from operator import attrgetter
@@ -29,7 +29,7 @@ from dynakv.node.coordinator.replica_selection import (
     describe_recovering,
     forced_hedge_at_ms,
 )
-from dynakv.node.messages.client import ErrorResponse, ListRequest
+from dynakv.node.messages.client import ErrorResponse, ListRequest, ListResponse
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import (
     ReplicaScanRequest,
@@ -89,12 +89,17 @@ class QuorumScan:
     """Coordinates one `ListRequest`, which returns one page of keys."""
 
     def __init__(
-        self, ctx: Context, replica: Replica, call_id: int, message: ListRequest, deadline_ms: int
+        self,
+        ctx: Context,
+        replica: Replica,
+        message: ListRequest,
+        deadline_ms: int,
+        respond: Callable[[ListResponse | ErrorResponse], None],
     ) -> None:
-        """Prepare the scan. `deadline_ms` is a monotonic time."""
+        """Prepare the scan. `deadline_ms` is a monotonic time, and `respond` is called once."""
         self._ctx = ctx
         self._replica = replica
-        self._call_id = call_id
+        self._respond = respond
         self._message = message
         self._placement = ctx.topology.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
@@ -183,7 +188,7 @@ class QuorumScan:
         if size > limits.coordinator.UNCHARGED_VALUE_BYTES_MAX and budget.is_used_up:
             self._end()
             self._ctx.metrics.failed_entries += 1
-            self._ctx.runtime.send_response(self._call_id, ErrorResponse([0], NO_MEMORY_FOR_PAGE))
+            self._respond(ErrorResponse([0], NO_MEMORY_FOR_PAGE))
         else:
             self._held_bytes += size
             budget.used_bytes += size
@@ -240,7 +245,7 @@ class QuorumScan:
         # record whose checksum matches its empty value, so no replica would reject it.
         if not self._message.keys_only:
             self._repair(versions)
-        ctx.runtime.send_response(self._call_id, page)
+        self._respond(page)
 
     def _merge(
         self, responses: list[_Response], end: bytes | None
@@ -324,7 +329,7 @@ class QuorumScan:
             f" {self._placement.keyspace.n} replicas of every shard group"
             f" (keyspace {self._placement.name}){describe_recovering(self._recovering)}"
         )
-        self._ctx.runtime.send_response(self._call_id, ErrorResponse([0], Failure(kind, reason)))
+        self._respond(ErrorResponse([0], Failure(kind, reason)))
 
     def _end(self) -> None:
         self._finished = True

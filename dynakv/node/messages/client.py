@@ -7,6 +7,7 @@ The gRPC, Redis and HTTP APIs all translate their requests into these messages.
     ExpireRequest     -> ExpireResponse
     ListRequest       -> ListResponse
     CountRequest      -> CountResponse
+    ExportRequest     -> ExportResponse
     ExecuteRequest    -> ExecuteResponse   (Raft keyspaces only)
     ReplicateRequest  -> PutResponse       (leaderless keyspaces only)
     LayoutChange      -> ChangeResponse    (defined in `core/topology/changes.py`)
@@ -154,6 +155,16 @@ class CountRequest(Struct, frozen=True, gc=False):
     end: bytes | None = None  # Count only keys below this one. None means no upper bound.
 
 
+class ExportRequest(Struct, frozen=True, gc=False):
+    """A backup's request for one page of the live records of a shard group (`node/export.py`)."""
+
+    keyspace: str
+    keyspace_id: int  # The request fails if the name now belongs to another keyspace.
+    group: int
+    cursor: bytes = b""  # `next_cursor` of the previous page, or empty for the first page.
+    timeout_ms: int = 0
+
+
 class ExecuteRequest(Struct, frozen=True, gc=False):
     """A request to run atomic batches of operations in a Raft keyspace.
 
@@ -201,6 +212,7 @@ DataRequest = (
     | ExpireRequest
     | ListRequest
     | CountRequest
+    | ExportRequest
     | ExecuteRequest
     | ReplicateRequest
 )
@@ -276,6 +288,16 @@ class CountResponse(Struct, frozen=True, gc=False):
     expiring: int = 0  # The number of counted keys that have an expiry.
 
 
+class ExportResponse(Struct, frozen=True, gc=False):
+    """One page of live records, in no particular order. It can be empty without being the last."""
+
+    entries: list[int]
+    records: list[Record]
+    next_cursor: bytes  # Empty on the last page.
+    raft_index: int = 0  # The log index at which a Raft group is read.
+    view_lost: bool = False  # The Raft group must be exported again from its first page.
+
+
 class ExecuteResponse(Struct, frozen=True, gc=False):
     """The results of some committed batches of an `ExecuteRequest`.
 
@@ -314,6 +336,7 @@ ClientResponse = (
     | ExpireResponse
     | ListResponse
     | CountResponse
+    | ExportResponse
     | ExecuteResponse
     | ChangeResponse
     | ErrorResponse

@@ -6,6 +6,7 @@
     ForwardReadRequest     forwards a client's reads to the leader
     ForwardScanRequest     forwards a client's range scan to the leader
     ForwardCountRequest    forwards a client's count of keys to the leader
+    ForwardExportRequest   fetches one page of a backup
     SnapshotChunkRequest   fetches one chunk of a snapshot
     RaftHashRequest        starts a consistency check, or fetches a member's hash for one
     RaftCopyRequest        asks what a replica has left of a group that lost its majority
@@ -208,6 +209,26 @@ class ForwardCountResponse(Struct, frozen=True, gc=False):
     expiring: int = 0  # The number of counted keys that have an expiry.
 
 
+class ForwardExportRequest(Struct, frozen=True, gc=False):
+    """A request for one page of a view, which shows a group at one log index."""
+
+    keyspace: int
+    group: int
+    view_id: int = 0  # 0 asks the group's leader to open a view.
+    page: int = 0  # Counts from 0. The latest page may be requested again, but no earlier one.
+
+
+class ForwardExportResponse(Struct, frozen=True, gc=False):
+    """One page of the live records of a view. Each key of the group is in at most one page."""
+
+    status: RaftResult
+    node: str = ""  # The node that has the view or, unless the status is OK, the known leader.
+    view_id: int = 0  # 0 if the view is not available.
+    index: int = 0  # The log index that the view shows.
+    records: list[Record] = []
+    last: bool = False
+
+
 class SnapshotChunkRequest(Struct, frozen=True, gc=False):
     """A follower's request for one chunk of the snapshot that the leader announced at `index`."""
 
@@ -285,6 +306,7 @@ RaftRequest = (
     | ForwardReadRequest
     | ForwardScanRequest
     | ForwardCountRequest
+    | ForwardExportRequest
     | SnapshotChunkRequest
     | RaftHashRequest
     | RaftCopyRequest
@@ -297,6 +319,7 @@ RaftResponse = (
     | ForwardReadResponse
     | ForwardScanResponse
     | ForwardCountResponse
+    | ForwardExportResponse
     | SnapshotChunkResponse
     | RaftHashResponse
     | RaftCopyResponse

@@ -22,6 +22,7 @@ Read `service.py` first, then `host.py` and `group.py`.
     full_disks.py         decides which writes a group accepts when disks are almost full
     membership/           adds and removes members, and rejoins those that lost their state
     repair/               finds members with damaged data, and restarts groups without a majority
+    export/               reads a group at one log index, for a backup
     leadership.py         balances and transfers leadership
     expiry.py             removes expired records and client sessions
 

@@ -15,6 +15,8 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure, Respond
 from dynakv.node.messages.raft import (
     ForwardCountRequest,
     ForwardCountResponse,
+    ForwardExportRequest,
+    ForwardExportResponse,
     ForwardProposeRequest,
     ForwardProposeResponse,
     ForwardReadRequest,
@@ -23,6 +25,7 @@ from dynakv.node.messages.raft import (
     ForwardScanResponse,
     RaftResult,
 )
+from dynakv.node.multiraft.export.views import ExportViews
 from dynakv.node.multiraft.full_disks import propose_all
 from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.host import RaftHost
@@ -34,7 +37,13 @@ from dynakv.node.state.context import Context
 Results = tuple[OperationResult, ...]
 CommandId = tuple[GroupId, int, int]  # (group, client ID, sequence number)
 
-_Forwarded = ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest | ForwardCountRequest
+_Forwarded = (
+    ForwardProposeRequest
+    | ForwardReadRequest
+    | ForwardScanRequest
+    | ForwardCountRequest
+    | ForwardExportRequest
+)
 
 
 class ForwardedRequests:
@@ -43,11 +52,12 @@ class ForwardedRequests:
     If this node does not lead the group, the response names the node that does, if that is known.
     """
 
-    def __init__(self, ctx: Context, host: RaftHost, reads: RaftReads) -> None:
-        """Serve the Raft groups that `host` runs, and use `reads` to read their rows."""
+    def __init__(self, ctx: Context, host: RaftHost, reads: RaftReads, views: ExportViews) -> None:
+        """Serve the groups that `host` runs, and read their rows through `reads` and `views`."""
         self._ctx = ctx
         self._host = host
         self._reads = reads
+        self._views = views
         # The results that did not fit in a response. They are kept until a retry fetches them.
         self._overflow = OverflowResults[CommandId, Results]()
 
@@ -62,6 +72,8 @@ class ForwardedRequests:
                 self._scan(message, respond)
             case ForwardCountRequest():
                 self._count(message, respond)
+            case ForwardExportRequest():
+                self._export(message, respond)
 
     def _propose(self, sender: str, message: ForwardProposeRequest, respond: Respond) -> None:
         """Propose the forwarded commands, and respond when all of them have an outcome."""
@@ -110,6 +122,17 @@ class ForwardedRequests:
                 respond(ForwardCountResponse(status, keys, self._leader_node(group), expiring))
 
             self._reads.count(group, message.start, message.end, on_counted)
+
+    def _export(self, message: ForwardExportRequest, respond: Respond) -> None:
+        """Serve one page of a backup. Only the first page needs the leader."""
+        if message.view_id:
+            self._views.read(message, respond)
+            return
+        group = self._find_group(message, respond)
+        if isinstance(group, str):
+            respond(ForwardExportResponse(self._rejection(message), group))
+        elif group is not None:
+            self._views.open(group, respond)
 
     def _rejection(self, message: _Forwarded) -> RaftResult:
         """Return the status for a request to a group that this node does not lead."""

@@ -45,7 +45,12 @@ from dynakv.core.statemachine.state_hash import StateHash
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult, remaining_write
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import RaftResult, TermAck
-from dynakv.node.multiraft.snapshot import OutgoingSnapshot, create_snapshot, state_after_snapshot
+from dynakv.node.multiraft.snapshot import (
+    ConsistentScan,
+    OutgoingSnapshot,
+    create_snapshot,
+    state_after_snapshot,
+)
 from dynakv.node.request.batch_validation import batches_bytes
 
 _decode_replacement: Final = msgpack.Decoder(ReplacementMember).decode
@@ -131,8 +136,8 @@ def build_write(
         snapshot_state: The state after installing the Ready's snapshot, or None if it has none.
         ready: The Ready to persist and apply.
         log: The in-memory log, whose offset shows how far it has been compacted.
-        return_old_rows: Also return the previous version of each changed row. Outgoing snapshots
-            and consistency checks need these versions.
+        return_old_rows: Also return the previous version of each changed row. Outgoing snapshots,
+            backups and consistency checks need these versions.
     """
     if not (
         ready.hard_state
@@ -270,6 +275,8 @@ class RaftGroup:
         self.state_hash: StateHash | None = None
         # The snapshots that followers are fetching from this leader.
         self.outgoing_snapshots: dict[MemberId, OutgoingSnapshot] = {}
+        # The scans of the backups that are reading this member, by view ID.
+        self.export_scans: dict[int, ConsistentScan] = {}
         # A snapshot that has been received completely and is about to be installed.
         self.staged_snapshot: Snapshot | None = None
         self._mono_ms = mono_ms
@@ -513,6 +520,7 @@ class RaftGroup:
         elif self.state_hash is not None:
             self._remaining_write = replace(self._remaining_write, return_old_rows=True)
         self._update_outgoing_snapshots(write, outcome)
+        self._update_export_scans(outcome)
         if self._proposal_waiters:
             for command, results in zip(write.commands, outcome.results, strict=False):
                 self._complete_command(command, results)
@@ -563,7 +571,8 @@ class RaftGroup:
             snapshot_state,
             ready,
             log,
-            return_old_rows=bool(self.outgoing_snapshots) or self.state_hash is not None,
+            return_old_rows=bool(self.outgoing_snapshots or self.export_scans)
+            or self.state_hash is not None,
         )
 
     # --- snapshots ---------------------------------------------------------------------------
@@ -626,6 +635,14 @@ class RaftGroup:
         if self._snapshot_deferred:
             self._snapshot_deferred = False
             self.raft.send_pending_snapshots()
+
+    def _update_export_scans(self, outcome: GroupWriteResult) -> None:
+        """Give the backups the old versions of changed rows, or abort them if those are missing."""
+        if outcome.rows_before is None:
+            self.export_scans.clear()
+        else:
+            for scan in self.export_scans.values():
+                scan.save_old_rows(outcome.rows_before)
 
     # --- waiting callers ---------------------------------------------------------------------
 

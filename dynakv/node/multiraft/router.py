@@ -355,7 +355,8 @@ def _describe_no_leader(request: LeaderRequest, verb: str) -> str:
     return message
 
 
-def _read_failure(request: LeaderRequest) -> Failure:
+def read_failure(request: LeaderRequest) -> Failure:
+    """Return the failure of a read that no leader has served."""
     kinds = {RaftResult.BUSY: ErrorKind.EXHAUSTED, RaftResult.MAJORITY_LOST: ErrorKind.UNAVAILABLE}
     kind = kinds.get(request.last_status or RaftResult.OK, ErrorKind.TIMEOUT)
     return Failure(kind, _describe_no_leader(request, "read"))
@@ -563,7 +564,7 @@ class ReadRequest(LeaderRequest):
 
     def fail(self, leader: str) -> None:
         """Fail the unread keys, because no leader served them before the deadline."""
-        self._on_failure(self._entries, _read_failure(self), leader)
+        self._on_failure(self._entries, read_failure(self), leader)
 
 
 class ScanRequest(LeaderRequest):
@@ -627,7 +628,7 @@ class ScanRequest(LeaderRequest):
 
     def fail(self, leader: str) -> None:
         """Fail the scan, because no leader served it before the deadline."""
-        self._on_failure([0], _read_failure(self), leader)
+        self._on_failure([0], read_failure(self), leader)
 
 
 class GroupCountRequest(LeaderRequest):

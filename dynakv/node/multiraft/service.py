@@ -10,6 +10,7 @@ from dynakv.node.messages.client import DataRequest
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import (
     ForwardCountRequest,
+    ForwardExportRequest,
     ForwardProposeRequest,
     ForwardReadRequest,
     ForwardScanRequest,
@@ -22,6 +23,8 @@ from dynakv.node.messages.raft import (
     SnapshotChunkRequest,
 )
 from dynakv.node.multiraft.expiry import ExpiryWorker
+from dynakv.node.multiraft.export.requests import RaftExport
+from dynakv.node.multiraft.export.views import ExportViews
 from dynakv.node.multiraft.forwarded import ForwardedRequests
 from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.host import RaftHost
@@ -55,7 +58,9 @@ class MultiRaft:
         self.leader_listeners: list[Callable[[GroupId], None]] = [self.router.handle_leader_change]
         self.host.on_leader_change = self._on_leader_change
         self._requests = RaftRequests(ctx, self.router, self.reads)
-        self._forwarded = ForwardedRequests(ctx, self.host, self.reads)
+        views = ExportViews(ctx, self.host)
+        self.export = RaftExport(ctx, self.router, views)
+        self._forwarded = ForwardedRequests(ctx, self.host, self.reads, views)
         self._snapshot_sender = SnapshotSender(ctx.runtime, ctx.config, self.host)
         self._snapshot_receiver = SnapshotReceiver(ctx, self.host)
         self._snapshot_receiver.start()
@@ -153,6 +158,7 @@ class MultiRaft:
                 | ForwardReadRequest()
                 | ForwardScanRequest()
                 | ForwardCountRequest()
+                | ForwardExportRequest()
             ):
                 self._forwarded.handle(sender, message, respond)
             case SnapshotChunkRequest():

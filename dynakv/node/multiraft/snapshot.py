@@ -35,13 +35,16 @@ _ROW_BYTES: Final = 64  # The estimated memory overhead of tracking one changed 
 _Follower = tuple[tuple[int, int], MemberId]  # ((keyspace ID, group), follower's member ID)
 
 
-class _SnapshotScan:
-    """The progress of reading one table of a Raft snapshot: its records or its client sessions.
+class ConsistentScan:
+    """The progress of reading one table of a Raft group as it was at one log index.
 
-    It also holds the old versions of rows that changed before they were read (copy-on-write).
+    It also holds the old versions of rows that changed before they were read (copy-on-write). Raft
+    snapshots and backups (`export/views.py`) use it.
     """
 
     __slots__ = (
+        "_chunk_bytes_max",
+        "_chunk_rows_max",
         "_key_bytes",
         "_value_bytes",
         "changed_keys",
@@ -51,7 +54,10 @@ class _SnapshotScan:
         "rows_max",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, chunk_rows_max: int, chunk_bytes_max: int) -> None:
+        """Start before the first key, and limit the rows and the value bytes of each chunk."""
+        self._chunk_rows_max = chunk_rows_max
+        self._chunk_bytes_max = chunk_bytes_max
         self.read_to: bytes | None = None  # All keys up to and including this one have been read.
         self.done = False
         # Unread keys whose rows have changed since the snapshot's index.
@@ -59,7 +65,7 @@ class _SnapshotScan:
         # The old versions of those rows that have not been sent yet.
         self.old_rows: list[Record] = []
         # The number of rows to scan for the next chunk. It shrinks if the rows are large.
-        self.rows_max = limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
+        self.rows_max = chunk_rows_max
         self._key_bytes = self._value_bytes = 0  # The sizes of `changed_keys` and `old_rows`.
 
     @property
@@ -70,7 +76,7 @@ class _SnapshotScan:
     @property
     def free_chunk_bytes(self) -> int:
         """The space in the next snapshot chunk not taken by old versions of changed rows."""
-        return max(limits.raft.SNAPSHOT_CHUNK_BYTES_MAX - self._value_bytes, 0)
+        return max(self._chunk_bytes_max - self._value_bytes, 0)
 
     def save_old_rows(self, before: Mapping[bytes, Record | None]) -> None:
         """Save the old version of each changed row that has not been read yet."""
@@ -94,9 +100,7 @@ class _SnapshotScan:
             *self.old_rows,
             *(None if k in self.changed_keys else row for k, row in read),
         ]
-        chunk = take_rows(
-            rows[: limits.raft.SNAPSHOT_CHUNK_ROWS_MAX], limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
-        )
+        chunk = take_rows(rows[: self._chunk_rows_max], self._chunk_bytes_max)
         sent_old_rows, self.old_rows = self.old_rows[: len(chunk)], self.old_rows[len(chunk) :]
         self._value_bytes -= sum(len(row.value or b"") for row in sent_old_rows)
         if len(chunk) == len(rows):
@@ -140,8 +144,9 @@ class OutgoingSnapshot:
         self.time = time
         self.generation = generation
         self.last_used_ms = now_ms  # The monotonic time of the last request for a chunk.
-        self.data = _SnapshotScan()
-        self.sessions = _SnapshotScan()
+        chunk_limits = limits.raft.SNAPSHOT_CHUNK_ROWS_MAX, limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
+        self.data = ConsistentScan(*chunk_limits)
+        self.sessions = ConsistentScan(*chunk_limits)
         # The size of the log entries after `index`. They are kept because the follower needs them
         # next.
         self.log_bytes = 0
@@ -175,7 +180,7 @@ class OutgoingSnapshot:
         return self.data.memory_bytes + self.sessions.memory_bytes + self.log_bytes
 
     @property
-    def current_scan(self) -> _SnapshotScan:
+    def current_scan(self) -> ConsistentScan:
         """The scan that supplies the next chunk. Records are sent first, and then sessions."""
         return self.sessions if self.data.done else self.data
 

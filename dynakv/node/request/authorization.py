@@ -46,6 +46,7 @@ from dynakv.node.messages.client import (
     ErrorResponse,
     ExecuteRequest,
     ExpireRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     ListResponse,
@@ -94,6 +95,8 @@ def authorize_request(rights: Rights, request: ClientRequest, layout: Layout) ->
                     return _narrow_list(request, prefixes)
                 return _narrow_count(request, prefixes, layout)
             failure = rights.check(Permission.READ, request.keyspace)
+        case ExportRequest():
+            failure = rights.check(Permission.ADMIN)
         case ReplicateRequest():  # It bypasses the quorum and accepts old timestamps.
             failure = rights.check(Permission.ADMIN)
         case _:

@@ -15,6 +15,7 @@ from dynakv.node.messages.client import (
     DataRequest,
     ExecuteRequest,
     ExpireRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     PutRequest,
@@ -47,9 +48,8 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
     match request:
         case ExecuteRequest():
             reason = reason or check_batches(ctx.config, placement, request)
-        case ListRequest() | CountRequest():
-            # Any group number is valid, because a missing group has no keys.
-            reason = reason or _check_range(request)
+        case ListRequest() | CountRequest() | ExportRequest():
+            reason = reason or _check_range(request, placement)
         case GetRequest():
             reason = (
                 reason
@@ -174,7 +174,12 @@ def _check_keys(keys: list[bytes]) -> str | None:
     return None
 
 
-def _check_range(request: ListRequest | CountRequest) -> str | None:
+def _check_range(
+    request: ListRequest | CountRequest | ExportRequest, placement: Placement
+) -> str | None:
+    if isinstance(request, ExportRequest):
+        return _check_export(request, placement)
+    # Any group number is valid, because a missing group has no keys.
     after, limit = (request.after, request.limit) if isinstance(request, ListRequest) else (None, 0)
     for name, key in (("start", request.start), ("end", request.end), ("after", after)):
         if key is not None and len(key) > limits.api.KEY_BYTES_MAX:
@@ -184,6 +189,17 @@ def _check_range(request: ListRequest | CountRequest) -> str | None:
             f"limit is {limit}: 1 to {limits.api.LIST_KEYS_MAX} is allowed,"
             " 0 means as many as fit in a page"
         )
+    return None
+
+
+def _check_export(request: ExportRequest, placement: Placement) -> str | None:
+    groups, size = len(placement.replicas), len(request.cursor)
+    if placement.keyspace_id != request.keyspace_id:
+        return f"keyspace {placement.name} no longer has the ID {request.keyspace_id:016x}"
+    if not 0 <= request.group < groups:
+        return f"group is {request.group}: keyspace {placement.name} has groups 0 to {groups - 1}"
+    if size > limits.api.KEY_BYTES_MAX:
+        return f"cursor has {size} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
     return None
 
 

@@ -29,6 +29,7 @@ from dynakv import limits
 from dynakv.core.auth.changes import AuthChange
 from dynakv.core.topology.changes import (
     LayoutChange,
+    RecordBackup,
     apply_layout_change,
     check_replicas_available,
     describe_subject,
@@ -413,6 +414,8 @@ class LayoutChanges:
 
 
 def _describe_unknown_outcome(change: LayoutChange, detail: str) -> str:
+    if isinstance(change, RecordBackup):
+        return f"the backup may or may not be recorded: {detail}. It is safe to report it again"
     first, second = (
         ("user list", "role list") if isinstance(change, AuthChange) else ("ring", "keyspace list")
     )

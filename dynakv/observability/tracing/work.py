@@ -22,6 +22,7 @@ from dynakv.node.messages.client import (
     ErrorResponse,
     ExecuteRequest,
     ExpireRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     PutRequest,
@@ -91,7 +92,7 @@ _RANGE_READS: Final[dict[type, str]] = {
 _ANY_WRITE: Final = Access.WRITE | Access.APPLY
 
 
-def describe_request(request: DataRequest) -> tuple[str, Access, list[Subject]]:
+def describe_request(request: DataRequest) -> tuple[str, Access, list[Subject]]:  # noqa: PLR0911
     """Return a client request's operation name, the accesses that it can cause and its subjects."""
     reads = Access.READ | Access.REPAIR
     match request:
@@ -106,6 +107,8 @@ def describe_request(request: DataRequest) -> tuple[str, Access, list[Subject]]:
             return "execute", _ANY_WRITE, [op.key for batch in request.batches for op in batch]
         case ReplicateRequest():
             return "replicate", Access.WRITE, [request.key]
+        case ExportRequest():
+            return "export", Access.READ, []
         case ListRequest() | CountRequest():
             name = "list" if isinstance(request, ListRequest) else "count"
             return name, Access.READ, [(request.start, request.end)]

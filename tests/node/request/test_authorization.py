@@ -22,6 +22,7 @@ from dynakv.node.messages.client import (
     DataRequest,
     ExecuteRequest,
     ExpireRequest,
+    ExportRequest,
     GetRequest,
     ListRequest,
     ListResponse,
@@ -58,6 +59,7 @@ def test_a_user_without_grants_may_make_no_request_even_without_keys() -> None:
         ExpireRequest("a", []),
         ListRequest("a"),
         CountRequest("a"),
+        ExportRequest("a", 1, 0),
         ExecuteRequest("a", []),
         ReplicateRequest("a", b"k", b"v", 1),
     ]

@@ -91,7 +91,7 @@ def _mutants() -> dict[str, list[Patch]]:
         "term_not_persisted": _state_row(term=1),
         "session_results_not_stored": [(write_batch, "session_to_row", _session_row)],
         "inconsistent_snapshot": [
-            (snapshot._SnapshotScan, "save_old_rows", lambda self, before: 0)
+            (snapshot.ConsistentScan, "save_old_rows", lambda self, before: 0)
         ],
         "snapshot_without_sessions": [
             (

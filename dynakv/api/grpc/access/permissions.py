@@ -67,6 +67,11 @@ PERMISSIONS: Final[dict[str, dict[str, Requirement]]] = {
         "DropRole": Requirement.ADMIN,
         "RotateTokenKey": Requirement.ADMIN,
     },
+    "dynakv.v1.Backup": {
+        "ExportGroup": Requirement.ADMIN,
+        "ExportAccounts": Requirement.ADMIN,
+        "RecordBackup": Requirement.ADMIN,
+    },
     "grpc.health.v1.Health": {"Check": Requirement.PUBLIC, "Watch": Requirement.PUBLIC},
     "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo": Requirement.LOGIN},
 }

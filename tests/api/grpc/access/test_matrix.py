@@ -138,6 +138,9 @@ def cluster_operations() -> Iterator[Operation]:
     yield operation(USERS, "ServerReflectionInfo", list_services="")
     for methods in ("ChangeRing RevertRing TakeLeadership", "CreateSnapshot DeleteSnapshot"):
         yield from (operation(ADMINS, method, may_fail=True) for method in methods.split())
+    yield operation(ADMINS, "ExportGroup", may_fail=True)
+    yield operation(ADMINS, "ExportAccounts")._replace(returns_hashes=True)
+    yield operation(ADMINS, "RecordBackup", name="backup", started_ms=1)
     for subject in ("User", "Role"):
         for verb in ("Create", "Alter", "Drop"):
             yield operation(ADMINS, verb + subject, may_fail=verb == "Alter", name="new")
