@@ -41,7 +41,14 @@ from dynakv.interfaces import AccessControl, NodeAdmin, NodeView, PeerHandler, S
 from dynakv.node.messages.peer import Header, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.tasks import TaskState, TaskStatus
-from dynakv.node.status import RaftStatus, ServerStatus, SnapshotState, SnapshotStatus, StoreStats
+from dynakv.node.status import (
+    PeerStatus,
+    RaftStatus,
+    ServerStatus,
+    SnapshotState,
+    SnapshotStatus,
+    StoreStats,
+)
 from dynakv.v1 import maintenance_pb2, raft_pb2, snapshots_pb2, tasks_pb2
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.version import __version__
@@ -448,6 +455,15 @@ def _encode_load(status: ServerStatus) -> pb.LoadStatus:
     )
 
 
+def _encode_peer(peer: PeerStatus) -> pb.PeerStatus:
+    return pb.PeerStatus(
+        node_id=peer.node_id,
+        up=peer.up,
+        clock_offset_ms=peer.clock_offset_ms,
+        silent_ms=peer.silent_ms,
+    )
+
+
 def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
     node = status.node
     backup = node.last_backup
@@ -469,15 +485,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
         uptime_ms=status.uptime_ms,
         commit_sequence=node.commit_sequence,
         clock=pb.ClockStatus(in_sync=node.clock_in_sync, jumps=node.clock_jumps),
-        peers=[
-            pb.PeerStatus(
-                node_id=p.node_id,
-                up=p.up,
-                clock_offset_ms=p.clock_offset_ms,
-                silent_ms=p.silent_ms,
-            )
-            for p in node.peers
-        ],
+        peers=map(_encode_peer, node.peers),
         load=_encode_load(status),
         cache=pb.CacheStatus(
             bytes=node.cache_bytes,
