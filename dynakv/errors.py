@@ -7,6 +7,7 @@
     +-- RefusedError          Nothing was done. It is safe to retry.
     |   +-- UnreachableError  No node could be reached.
     +-- UnknownOutcomeError   The write may or may not have been applied.
+    +-- BackupError           A backup is damaged, or the place that stores it has failed.
     +-- PeerError             Another node broke the protocol or belongs to another cluster.
     +-- StorageError          This node's storage has failed, and the process stops.
 
@@ -64,6 +65,10 @@ class UnknownOutcomeError(DynaKVError):
 
     A retry is safe only if it uses the same stamp or request ID as the first attempt.
     """
+
+
+class BackupError(DynaKVError):
+    """A backup is damaged or unfinished, or its directory or object store has failed."""
 
 
 class PeerError(DynaKVError):

@@ -155,3 +155,43 @@ SNAPSHOT_NAME_BYTES_MAX: Final = 64
 
 # A listing shows only this many of the newest snapshots.
 SNAPSHOTS_LISTED_MAX: Final = 1_000
+
+# --- Cluster backups -----------------------------------------------------------------------------
+
+# A chunk of a backup ends with the page that takes it to this size, before compression.
+BACKUP_CHUNK_BYTES: Final = 4 << 20
+
+# No valid chunk is larger, compressed or not, because a page has about one largest value at most.
+BACKUP_CHUNK_BYTES_MAX: Final = 24 << 20
+
+# A manifest needs about 200 bytes for each chunk, so this is enough for about 5 TB of data.
+BACKUP_MANIFEST_BYTES_MAX: Final = 256 << 20
+
+# A restore sends a chunk in pages that end at this size or this number of records.
+BACKUP_PAGE_BYTES: Final = 256 << 10
+BACKUP_PAGE_RECORDS_MAX: Final = 1_000
+
+# The default and the highest number of shard groups or chunks that a command works on at once.
+BACKUP_PARALLEL: Final = 4
+BACKUP_PARALLEL_MAX: Final = 64
+
+# The default throttle, in bytes of uncompressed records per second.
+BACKUP_BYTES_PER_SECOND: Final = 64 << 20
+
+# The shortest interval at which a backup saves its progress. A restore saves it less often, because
+# that changes the cluster's layout.
+BACKUP_CHECKPOINT_MS: Final = 1_000
+RESTORE_CHECKPOINT_MS: Final = 10_000
+
+# An unfinished backup is resumed only within this time of its last write. After that, a new backup
+# is worth more than the saved work, and pruning may delete the unfinished one.
+BACKUP_RESUME_MS_MAX: Final = 3_600_000
+
+# The time limit of one request to a node, and the time for which failed requests are repeated. The
+# second covers an election or the restart of a node.
+BACKUP_REQUEST_TIMEOUT_MS: Final = 10_000
+BACKUP_RETRY_MS_MAX: Final = 120_000
+BACKUP_RETRY_PAUSE_MS_MAX: Final = 2_000
+
+# The export of a Raft group starts at most this many times if its node loses the view of the group.
+BACKUP_GROUP_ATTEMPTS_MAX: Final = 5

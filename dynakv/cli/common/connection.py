@@ -30,6 +30,7 @@ from dynakv.core.recipient import NODE_ID_HEADER, Recipient
 from dynakv.errors import RefusedError
 from dynakv.v1 import (
     auth_pb2_grpc,
+    backup_pb2_grpc,
     cluster_pb2_grpc,
     kvstore_pb2_grpc,
     maintenance_pb2_grpc,
@@ -45,6 +46,7 @@ GRACE_MS: Final = 5_000  # Wait this long past the node's own timeout before tre
 _STUBS: Final[tuple[Any, ...]] = (
     kvstore_pb2_grpc.KVStoreStub,
     auth_pb2_grpc.AuthStub,
+    backup_pb2_grpc.BackupStub,
     cluster_pb2_grpc.ClusterStub,
     maintenance_pb2_grpc.MaintenanceStub,
 )

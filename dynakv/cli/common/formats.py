@@ -28,6 +28,7 @@ _UNITS_MS: Final = {
     "d": 86_400_000,
     "w": 7 * 86_400_000,
 }
+_SIZE: Final = re.compile(r"([0-9]{1,18}) ?(?:([kKmMgG])(i)?)?B?")
 _DURATION = re.compile(r"(-?[0-9]{1,20}(?:\.[0-9]{1,6})?)([a-z]*)")
 _UNITS = ", ".join(_UNITS_MS)
 
@@ -92,6 +93,15 @@ def parse_count(text: str, name: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 18 and int(text)):
         raise UsageError(f"{name} = {text!r}: must be a whole number of at least 1")
     return int(text)
+
+
+def parse_size_bytes(text: str, name: str) -> int:
+    """Parse a size such as `0`, `500kB` or `20MiB` into bytes."""
+    match = _SIZE.fullmatch(text.strip())
+    if match is None:
+        raise UsageError(f"{name} = {text!r}: must be a whole size, such as 500kB or 20MiB")
+    base: int = 1024 if match[3] else 1000
+    return int(match[1]) * int(base ** " kmg".index((match[2] or " ").lower()))
 
 
 def format_exact_duration(ms: int) -> str:

@@ -36,6 +36,8 @@ NodeId = NewType("NodeId", str)
 KeyspaceId = NewType("KeyspaceId", int)
 
 DEFAULT_KEYSPACE = "default"
+# The start of the name of a keyspace that is being restored. No valid name contains a colon.
+STAGING_PREFIX = "restoring:"
 META_NAME = "(meta)"  # shown to operators; it is not a valid keyspace name
 # The end of every error about an operation that needs a Raft keyspace. It must stay on one line,
 # because it is also sent to Redis clients.

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, NoReturn
 
 import typer
 
-from dynakv.cli.admin.commands import auth, keyspace, raft, ring, snapshot
+from dynakv.cli.admin.commands import auth, backup, keyspace, raft, ring, snapshot
 from dynakv.cli.admin.commands.options import (
     AdminGroup,
     Endpoints,
@@ -42,6 +42,7 @@ app = terminal.create_app(
 app.add_typer(ring.ring_app, name="ring")
 app.add_typer(keyspace.app, name="keyspace")
 app.add_typer(raft.app, name="raft")
+app.add_typer(backup.app, name="backup")
 app.add_typer(snapshot.app, name="snapshot")
 
 

@@ -1,0 +1,229 @@
+"""Create a backup of a running cluster, or resume an unfinished one.
+
+The unit of work is a shard group, which enters the manifest only when all of its chunks are stored.
+A resumed backup keeps its start time, so it still has every write acknowledged before that time.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from dynakv import limits
+from dynakv.backup.job import Checkpoints, Job, run_workers, wall_ms
+from dynakv.backup.location import Location
+from dynakv.backup.manifest import (
+    MANIFEST_FILE,
+    PROGRESS_FILE,
+    Chunk,
+    KeyspaceBackup,
+    KeyspaceSettings,
+    Manifest,
+    new_backup_id,
+)
+from dynakv.backup.repository import (
+    BackupFolder,
+    BackupState,
+    find_missing_chunks,
+    list_backups,
+)
+from dynakv.client.keyspaces import KeyspaceInfo, decode_keyspace_list
+from dynakv.core.topology.failures import unknown_keyspace
+from dynakv.core.topology.layout import STAGING_PREFIX
+from dynakv.errors import BackupError, RefusedError
+from dynakv.reports.text import format_size, format_time
+from dynakv.security.encryption import EncryptionKey
+from dynakv.v1 import backup_pb2, keyspaces_pb2
+from dynakv.version import __version__
+
+
+async def create_backup(
+    job: Job,
+    location: Location,
+    cluster_id: int,
+    *,
+    selection: Sequence[str] = (),
+    key: EncryptionKey | None = None,
+    resume: bool = True,
+) -> Manifest:
+    """Back up the cluster, record the backup in the cluster, and return its manifest.
+
+    Args:
+        job: The connections to the cluster.
+        location: Where to store the backup.
+        cluster_id: The ID of the cluster.
+        selection: The names of the keyspaces. Default: all.
+        key: The encryption key. Only an encrypted backup contains the users and roles.
+        resume: Continue the newest backup if it is unfinished, recent and of the same keyspaces.
+
+    Raises:
+        UsageError: A keyspace does not exist, or was dropped during the backup.
+        RefusedError: The cluster was unavailable for too long.
+        BackupError: The location failed.
+    """
+    started_ms = wall_ms()
+    manifest = Manifest(
+        backup_id=new_backup_id(started_ms),
+        cluster_id=f"{cluster_id:016x}",
+        started_ms=started_ms,
+        finished_ms=0,
+        release=__version__,
+        selection=tuple(sorted(set(selection))),
+        key_id=None if key is None else key.key_id,
+        keyspaces=[KeyspaceBackup(s) for s in await _select_keyspaces(job, selection)],
+    )
+    if resume and (unfinished := await _find_resumable(location, manifest, key)):
+        manifest = unfinished
+        job.reporter.note(
+            f"resuming backup {manifest.backup_id}, which started at"
+            f" {format_time(manifest.started_ms)}"
+        )
+    await _Export(job, BackupFolder(location, manifest.backup_id, key), manifest).run()
+    request = backup_pb2.RecordBackupRequest(
+        name=manifest.backup_id, started_ms=manifest.started_ms
+    )
+    try:
+        await job.call("RecordBackup", request)
+    except RefusedError as error:
+        reason = str(error).partition("\n")[0]
+        job.reporter.note(f"warning: the backup is complete, but its metric is not set: {reason}")
+    return manifest
+
+
+async def fetch_keyspaces(job: Job) -> Sequence[KeyspaceInfo]:
+    """Return the keyspaces in the newest layout that the job finds, except unfinished restores."""
+    listings = [
+        decode_keyspace_list(
+            await job.call("ListKeyspaces", keyspaces_pb2.ListKeyspacesRequest(), worker)
+        )
+        for worker in range(len(job.connections))
+    ]
+    newest = max(listings, key=lambda listing: listing.epoch)
+    if any(listing.newest_epoch > newest.epoch for listing in listings):
+        raise RefusedError(
+            f"node {newest.answered_by} does not have the newest list of keyspaces yet. Try again"
+        )
+    return [k for k in newest.keyspaces if not k.name.startswith(STAGING_PREFIX)]
+
+
+async def _select_keyspaces(job: Job, selection: Sequence[str]) -> list[KeyspaceSettings]:
+    keyspaces = await fetch_keyspaces(job)
+    names = [keyspace.name for keyspace in keyspaces]
+    for name in selection:
+        if name not in names:
+            raise unknown_keyspace(name, names).to_exception()
+    return [
+        msgspec.convert(
+            msgspec.structs.asdict(keyspace) | {"keyspace_id": f"{keyspace.keyspace_id:016x}"},
+            KeyspaceSettings,
+        )
+        for keyspace in keyspaces
+        if not selection or keyspace.name in selection
+    ]
+
+
+async def _find_resumable(
+    location: Location, wanted: Manifest, key: EncryptionKey | None
+) -> Manifest | None:
+    """Return the checkpoint of an unfinished backup that can take the place of `wanted`."""
+    entries = await list_backups(location)
+    series = [e for e in entries if e.manifest is not None and e.manifest.series == wanted.series]
+    if not series or series[-1].state is not BackupState.UNFINISHED:
+        return None
+    if wanted.started_ms - series[-1].modified_ms > limits.storage.BACKUP_RESUME_MS_MAX:
+        return None
+    folder = BackupFolder(location, series[-1].backup_id, key)
+    try:
+        found = await folder.read_document(PROGRESS_FILE, Manifest)
+    except BackupError:
+        return None  # It has another key.
+    is_usable = (
+        found.key_id == wanted.key_id
+        and [k.settings for k in found.keyspaces] == [k.settings for k in wanted.keyspaces]
+        and not find_missing_chunks(found, await location.files(found.backup_id))
+    )
+    return found if is_usable else None
+
+
+class _Export:
+    """The export of the shard groups that a manifest still lacks."""
+
+    def __init__(self, job: Job, folder: BackupFolder, manifest: Manifest) -> None:
+        self._job = job
+        self._folder = folder
+        self._manifest = manifest
+        self._checkpoints = Checkpoints(self._save, limits.storage.BACKUP_CHECKPOINT_MS)
+        self._raw_bytes = sum(chunk.raw_bytes for chunk in manifest.chunks())
+
+    async def run(self) -> None:
+        job, folder, manifest = self._job, self._folder, self._manifest
+        await self._save()
+        pending = [
+            (keyspace, group)
+            for keyspace in manifest.keyspaces
+            for group in range(keyspace.settings.groups)
+            if group not in keyspace.groups
+        ]
+        await run_workers(len(job.connections), pending, self._export_group)
+        if folder.key is not None:
+            response = await job.call("ExportAccounts", backup_pb2.ExportAccountsRequest())
+            manifest.accounts = await folder.write_chunk(response.accounts.SerializeToString(), 0)
+        if problem := find_missing_chunks(manifest, await folder.location.files(folder.backup_id)):
+            raise BackupError(f"files were deleted during the backup: {problem}")
+        manifest.finished_ms = wall_ms()
+        await folder.write_document(MANIFEST_FILE, manifest)
+
+    async def _export_group(self, item: tuple[KeyspaceBackup, int], worker: int) -> None:
+        keyspace, group = item
+        for _ in range(limits.storage.BACKUP_GROUP_ATTEMPTS_MAX):
+            chunks: list[Chunk] = []
+            if await self._export_pages(keyspace.settings, group, worker, chunks):
+                keyspace.groups[group] = chunks
+                self._report()
+                await self._checkpoints.save_if_due(worker)
+                return
+            for chunk in chunks:
+                self._raw_bytes -= chunk.raw_bytes
+                await self._folder.location.delete(self._folder.path(chunk.file_name))
+        raise RefusedError(
+            f"the export of shard group {group} of keyspace {keyspace.settings.name} was"
+            f" interrupted {limits.storage.BACKUP_GROUP_ATTEMPTS_MAX} times. Check 'dynakv-admin"
+            " status' or raise --bytes-per-second, and run the command again to resume"
+        )
+
+    async def _export_pages(
+        self, settings: KeyspaceSettings, group: int, worker: int, chunks: list[Chunk]
+    ) -> bool:
+        """Store a group and append to `chunks`. Return False if its Raft view was lost."""
+        request = backup_pb2.ExportGroupRequest(
+            keyspace_id=int(settings.keyspace_id, 16), group=group
+        )
+        # Concatenated protobuf messages parse as one message that has all of their records.
+        raw, records = bytearray(), 0
+        while True:
+            page = await self._job.call("ExportGroup", request, worker)
+            if page.view_lost:
+                return False
+            request.cursor = page.next_cursor
+            for field, _ in page.ListFields():
+                if field.name != "records":
+                    page.ClearField(field.name)
+            serialized = page.SerializeToString()
+            raw += serialized
+            records += len(page.records)
+            if len(raw) >= limits.storage.BACKUP_CHUNK_BYTES or (raw and not request.cursor):
+                chunks.append(await self._folder.write_chunk(bytes(raw), records))
+                self._raw_bytes += len(raw)
+                self._report()
+                raw, records = bytearray(), 0
+            await self._job.throttle.wait(len(serialized))
+            if not request.cursor:
+                return True
+
+    async def _save(self, _worker: int = 0) -> None:
+        await self._folder.write_document(PROGRESS_FILE, self._manifest)
+
+    def _report(self) -> None:
+        done = sum(len(keyspace.groups) for keyspace in self._manifest.keyspaces)
+        total = sum(keyspace.settings.groups for keyspace in self._manifest.keyspaces)
+        text = f"backed up {done:,} of {total:,} shard groups, {format_size(self._raw_bytes)}"
+        self._job.reporter.progress(text, done, total)

@@ -1,0 +1,172 @@
+"""The place where backups are stored: a directory, or a prefix in an S3 bucket.
+
+A location has one folder for each backup. Writing a file is atomic and durable.
+"""
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+from typing import Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from obstore.exceptions import BaseError
+from obstore.store import LocalStore, S3Store
+
+from dynakv import limits
+from dynakv.errors import BackupError, UsageError
+from dynakv.security import durable_files
+
+_S3_ADVICE: Final = (
+    ". Check the bucket's name and the variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,"
+    " AWS_REGION and AWS_ENDPOINT_URL. An http:// endpoint also needs AWS_ALLOW_HTTP=true"
+)
+
+
+class FileInfo(NamedTuple):
+    """The size of a file, and the Unix time of its last write."""
+
+    size_bytes: int
+    modified_ms: int
+
+
+class Location:
+    """An object store. Every method raises BackupError if the store fails."""
+
+    _advice = _S3_ADVICE
+
+    def __init__(self, url: str, store: LocalStore | S3Store) -> None:
+        self.url = url
+        self._store = store
+
+    async def folders(self) -> list[str]:
+        """Return the names of the top-level folders, sorted."""
+        with self._reporting("list the backups"):
+            return sorted((await self._store.list_with_delimiter_async())["common_prefixes"])
+
+    async def files(self, folder: str) -> dict[str, FileInfo]:
+        """Return the files in a folder by name."""
+        with self._reporting(f"list {folder}"):
+            listing = await self._store.list_with_delimiter_async(folder)
+        return {
+            file["path"].rpartition("/")[2]: FileInfo(
+                file["size"], round(file["last_modified"].timestamp() * 1000)
+            )
+            for file in listing["objects"]
+        }
+
+    async def read(self, path: str, size_bytes_max: int) -> bytes | None:
+        """Return a file's content, or None if it does not exist. A larger file is an error."""
+        with self._reporting(f"read {path}"), contextlib.suppress(FileNotFoundError):
+            result = await self._store.get_async(path)
+            if (size_bytes := result.meta["size"]) > size_bytes_max:
+                raise BackupError(
+                    f"{path} is damaged: it has {size_bytes:,} bytes, but may have at most"
+                    f" {size_bytes_max:,}"
+                )
+            return bytes(await result.bytes_async())
+        return None
+
+    async def write(self, path: str, content: bytes) -> None:
+        """Create or replace a file."""
+        with self._reporting(f"write {path}"):
+            # A multipart upload would leave invisible parts behind if the command were killed.
+            await self._store.put_async(path, content, use_multipart=False)
+
+    async def delete(self, path: str) -> None:
+        """Delete a file if it exists."""
+        with self._reporting(f"delete {path}"), contextlib.suppress(FileNotFoundError):
+            await self._store.delete_async(path)
+
+    async def delete_folder(self, folder: str) -> None:
+        """Delete a folder and its files."""
+        paths = [f"{folder}/{name}" for name in await self.files(folder)]
+        with self._reporting(f"delete {folder}"):
+            await self._store.delete_async(paths)
+
+    @contextlib.contextmanager
+    def _reporting(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except (BaseError, OSError) as error:
+            reason = str(error).partition("\n\nDebug source")[0].replace("\n", " ")
+            raise BackupError(f"cannot {action} in {self.url}: {reason}{self._advice}") from None
+
+
+class _Directory(Location):
+    """A local directory. It does its own writes, because `LocalStore` does not call fsync."""
+
+    _advice = ""
+
+    def __init__(self, path: Path, *, create: bool) -> None:
+        self.url, self._path = str(path), path
+        with self._reporting("open the directory"):
+            if create:
+                _create_directory(path)
+            if not path.is_dir():
+                raise BackupError(f"there is no directory {path}")
+            super().__init__(self.url, LocalStore(path))
+
+    async def write(self, path: str, content: bytes) -> None:
+        with self._reporting(f"write {path}"):
+            await asyncio.to_thread(_write_durably, self._path / path, content)
+
+    async def delete_folder(self, folder: str) -> None:
+        with self._reporting(f"delete {folder}"):
+            await asyncio.to_thread(shutil.rmtree, self._path / folder)
+
+
+def open_location(url: str, *, create: bool = False) -> Location:
+    """Open a path, a `file://` URL or an `s3://bucket/prefix` URL.
+
+    S3 takes its settings from the usual `AWS_` environment variables. `create` creates a missing
+    directory, but never a bucket.
+
+    Raises:
+        UsageError: The URL or an S3 setting is invalid.
+        BackupError: The directory cannot be opened.
+    """
+    if url and "://" not in url:
+        return _Directory(Path(url).absolute(), create=create)
+    try:
+        parts = urlsplit(url)
+        if parts.scheme == "file" and not parts.netloc and parts.path:
+            return _Directory(Path(unquote(parts.path)), create=create)
+        if parts.scheme == "s3" and parts.netloc and "@" not in parts.netloc:
+            return Location(url, _open_bucket(parts.netloc, parts.path.strip("/")))
+    except (BaseError, ValueError) as error:
+        reason = str(error).partition("\n")[0]
+        raise UsageError(f"the backup location is invalid: {reason}") from None
+    # The message does not repeat the URL, which may contain a password.
+    raise UsageError("the backup location must be a directory, file:///PATH or s3://BUCKET/PREFIX")
+
+
+def _open_bucket(bucket: str, prefix: str) -> S3Store:
+    endpoint = os.environ.get("AWS_ENDPOINT_URL", "https://")
+    if not endpoint.startswith(("http://", "https://")):
+        raise UsageError("AWS_ENDPOINT_URL must start with https:// or http://")
+    return S3Store(
+        bucket,
+        prefix=prefix or None,
+        retry_config={"retry_timeout": timedelta(milliseconds=limits.storage.BACKUP_RETRY_MS_MAX)},
+    )
+
+
+def _create_directory(path: Path) -> None:
+    if not path.is_dir():
+        _create_directory(path.parent)
+        path.mkdir(mode=0o700, exist_ok=True)
+        durable_files.sync(path.parent)
+
+
+def _write_durably(path: Path, content: bytes) -> None:
+    _create_directory(path.parent)
+    # The name is unique, because two commands may resume the same backup.
+    temporary = path.with_name(f"{secrets.token_hex(8)}.new")
+    durable_files.write_new_file(temporary, content)
+    temporary.replace(path)
+    durable_files.sync(path.parent)

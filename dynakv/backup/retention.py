@@ -1,0 +1,54 @@
+"""Choose and delete the backups that a retention policy no longer needs."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from dynakv import limits
+from dynakv.backup.location import Location
+from dynakv.backup.manifest import MANIFEST_FILE
+from dynakv.backup.repository import BackupEntry, BackupState
+
+_DAY_MS: Final = 86_400_000
+
+
+class Retention(NamedTuple):
+    """Keep the newest `last` complete backups (at least 1), and all of the last `days` days."""
+
+    last: int
+    days: int = 0
+
+
+def select_expired(
+    entries: Sequence[BackupEntry], retention: Retention, now_ms: int
+) -> list[BackupEntry]:
+    """Return the backups to delete from `entries`. Both lists have the oldest backup first.
+
+    Each series is counted separately, so the backups of a new, empty cluster never displace those
+    of the cluster that was lost. Only complete backups count. An unfinished backup is deleted when
+    a newer one is complete and no command has written to it recently. A backup with an unreadable
+    manifest is kept, because it may have a newer format.
+    """
+    assert retention.last >= 1
+    newer_complete: Counter[object] = Counter()
+    expired = []
+    for entry in reversed(entries):
+        if entry.manifest is None:
+            continue
+        newer = newer_complete[entry.manifest.series]
+        if entry.state is BackupState.UNFINISHED:
+            is_idle = now_ms - entry.modified_ms > limits.storage.BACKUP_RESUME_MS_MAX
+            is_expired = newer > 0 and is_idle
+        else:
+            is_old = now_ms - entry.manifest.started_ms >= retention.days * _DAY_MS
+            is_expired = newer >= retention.last and is_old
+        if is_expired:
+            expired.append(entry)
+        newer_complete[entry.manifest.series] += entry.state is BackupState.COMPLETE
+    return expired[::-1]
+
+
+async def delete_backup(location: Location, backup_id: str) -> None:
+    """Delete a backup. The manifest goes first, so an interruption leaves an unfinished backup."""
+    await location.delete(f"{backup_id}/{MANIFEST_FILE}")
+    await location.delete_folder(backup_id)

@@ -1,0 +1,54 @@
+"""The choice of the backups to prune, and their deletion."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from dynakv.backup.location import open_location
+from dynakv.backup.manifest import Manifest
+from dynakv.backup.repository import BackupEntry, BackupState
+from dynakv.backup.retention import Retention, delete_backup, select_expired
+from tests.support.backups import FakeCluster
+
+DAY_MS = 86_400_000
+
+
+def make_entry(letter: str, at_ms: int) -> BackupEntry:
+    """c: complete, u: unfinished, d: damaged, ?: unreadable, o: other cluster, p: partial."""
+    states = {"u": BackupState.UNFINISHED, "d": BackupState.DAMAGED, "?": BackupState.DAMAGED}
+    cluster_id, selection = str(letter == "o"), ("a",) if letter == "p" else ()
+    manifest = Manifest("", cluster_id, at_ms, at_ms, "", selection, None, [])
+    state = states.get(letter, BackupState.COMPLETE)
+    return BackupEntry(str(at_ms), state, None if letter == "?" else manifest, "", at_ms)
+
+
+@pytest.mark.parametrize(
+    ("history", "retention", "kept"),
+    [
+        ("cccc", Retention(2), "--cc"),
+        ("cccc", Retention(1, days=4), "-ccc"),
+        ("cc", Retention(1, days=1), "-c"),
+        ("dccddu", Retention(1), "--cddu"),
+        ("ucu", Retention(5), "-cu"),
+        ("?cc", Retention(1), "?-c"),
+        ("ccoopp", Retention(1), "-c-o-p"),
+    ],
+)
+def test_retention_of_one_backup_a_day(history: str, retention: Retention, kept: str) -> None:
+    entries = [make_entry(letter, day * DAY_MS) for day, letter in enumerate(history)]
+    expired = select_expired(entries, retention, len(history) * DAY_MS)
+    pairs = zip(history, entries, strict=True)
+    assert "".join("-" if entry in expired else letter for letter, entry in pairs) == kept
+
+
+def test_an_unfinished_backup_that_may_still_be_running_is_kept() -> None:
+    assert select_expired([make_entry("u", 0), make_entry("c", 1)], Retention(1), 60_000) == []
+
+
+def test_deleting_a_backup_leaves_everything_else(tmp_path: Path) -> None:
+    first, second = (FakeCluster(1).back_up(tmp_path).backup_id for _ in range(2))
+    (tmp_path / first / "link").symlink_to(tmp_path / second)
+    files = sorted((tmp_path / second).iterdir())
+    asyncio.run(delete_backup(open_location(str(tmp_path)), first))
+    assert sorted(tmp_path.rglob("*")) == [tmp_path / second, *files]
