@@ -51,6 +51,10 @@ NODE_ID_BYTES_MAX: Final = 64
 # Members of the meta group. Five members tolerate the loss of two.
 META_REPLICAS_MAX: Final = 5
 
+# A ring change waits this long for a future member of the meta group that is down, and then chooses
+# among the members that are up. The wait is longer than a normal restart.
+META_MOVE_WAIT_MS: Final = 30_000
+
 # Shard groups of one keyspace that move at the same time. Each of them has one more replica to
 # write to.
 GROUPS_IN_TRANSITION_MAX: Final = 32

@@ -37,7 +37,7 @@ All state of a change is in the layout, so a new leader of the metadata Raft gro
 where the last one stopped. Reverting a change just sets a new target.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -54,6 +54,7 @@ from dynakv.core.topology.layout import (
     ReplicaTransition,
     RingChange,
     majority,
+    meta_replicas,
     quorums_of,
 )
 
@@ -267,6 +268,31 @@ def advance_change(layout: Layout, observed: ClusterObservation) -> Layout | Non
     if any(nodes & leaving & observed.up for nodes in observed.handoff_pending.values()):
         return None
     return replace(final_layout(layout), epoch=epoch)
+
+
+def redirect_meta_group(layout: Layout, down: Collection[NodeId]) -> Layout | None:
+    """Return the next cluster metadata, in which the meta group's target avoids the `down` members.
+
+    The planner chooses that target without knowing which members are up. A member that is down
+    could then block a change that moves no data to it. Return None unless the meta group is the
+    only part of the change that is unfinished, and its target includes such a member.
+    """
+    change = layout.change
+    if change is None:
+        return None
+    destinations = {d.keyspace_id: d for d in change.destinations}
+    old = destinations.get(layout.meta.keyspace_id)
+    up = [m for m in change.target_members if m.weight and m.node_id not in down]
+    if old is None or not up or _is_finished(layout.meta, old):
+        return None
+    if not any(node in down for replicas in old.replicas for node in replicas):
+        return None
+    if not all(_is_finished(k, destinations.get(k.keyspace_id)) for k in layout.keyspaces):
+        return None
+    target = meta_replicas(up, layout.meta.placement[0])
+    destinations[old.keyspace_id] = replace(old, n=len(target), replicas=(target,))
+    change = replace(change, destinations=tuple(destinations.values()))
+    return replace(layout, epoch=layout.epoch + 1, change=change)
 
 
 def _is_finished(keyspace: Keyspace, destination: Destination | None) -> bool:

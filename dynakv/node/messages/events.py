@@ -21,6 +21,7 @@ WARNINGS: Final = frozenset(
         "layout_conflict",
         "layout_rejected",
         "meta_group_rebootstrapped",
+        "meta_group_redirected",
         "peer_incompatible",
         "raft_group_restarted",
         "raft_group_stopped",

@@ -48,6 +48,7 @@ class Rebalancer:
         # The time since which the rebalancer has been waiting for members to get the current
         # layout.
         self._waiting_since_ms: int | None = None
+        self._layout_changed_ms = 0  # The time at which this node applied the current layout.
         ctx.topology.subscribe(self._on_layout_change)
         self._on_layout_change()
 
@@ -71,6 +72,7 @@ class Rebalancer:
         )
 
     def _on_layout_change(self) -> None:
+        self._layout_changed_ms = self._ctx.runtime.now.mono_ms
         if self._ctx.topology.layout.change is not None and not self._polling:
             self._polling = True
             self._schedule_poll()
@@ -155,6 +157,20 @@ class Rebalancer:
             )
             self._published = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
             changes.publish(layout)
+        else:
+            self._redirect_meta_group()
+
+    def _redirect_meta_group(self) -> None:
+        """Choose other replicas for the meta group if the change waits for one that is down."""
+        ctx = self._ctx
+        if ctx.runtime.now.mono_ms - self._layout_changed_ms < limits.topology.META_MOVE_WAIT_MS:
+            return
+        down = [peer for peer in ctx.peers.ids if not ctx.peers.is_up(peer)]
+        layout = transition.redirect_meta_group(ctx.topology.layout, down)
+        if layout is not None:
+            replicas = ", ".join(transition.final_layout(layout).meta.placement[0])
+            ctx.runtime.log_event("meta_group_redirected", down=", ".join(down), replicas=replicas)
+            self._changes.publish(layout)
 
     def _build_observation(self) -> ClusterObservation:
         ctx, statuses = self._ctx, self._statuses

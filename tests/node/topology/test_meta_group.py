@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from dynakv import limits
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import (
@@ -335,3 +336,32 @@ def test_layouts_are_committed_after_all_clocks_were_ahead() -> None:
     cluster.pass_ms(2_000)
     (changed,) = cluster.responses_to(call)
     assert isinstance(changed, ChangeResponse)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("nodes", "down", "change", "meta_replicas"),
+    [
+        # The meta group would grow to five members, which include the one that is down.
+        (4, "n4", Join(Member(NodeId("n5"), "127.0.0.1:5")), ("n1", "n2", "n3")),
+        # The meta group would shrink to the one member that is down.
+        (3, "n1", Leave(NodeId("n3")), ("n2",)),
+    ],
+)
+def test_a_ring_change_finishes_if_the_meta_group_would_move_to_a_member_that_is_down(
+    nodes: int, down: str, change: Join | Leave, meta_replicas: tuple[str, ...]
+) -> None:
+    cluster = Cluster(nodes, groups=1, replicas=1)  # The change moves no data to `down`.
+    cluster.pass_ms(2_500)
+    lose(cluster, down)
+    cluster.pass_ms(8_000)
+    (changed,) = cluster.request(ChangeRing((change,), apply=True), "n2")
+    assert isinstance(changed, ChangeResponse), changed
+    if isinstance(change, Join):
+        cluster.admit("n5")
+    cluster.pass_ms(limits.topology.META_MOVE_WAIT_MS // 2)
+    assert cluster.nodes["n2"].layout.change is not None, "the member may only be restarting"
+    cluster.pass_ms(limits.topology.META_MOVE_WAIT_MS)
+    layout = cluster.nodes["n2"].layout
+    assert layout.change is None
+    assert layout.meta.placement == (meta_replicas,)
