@@ -75,6 +75,7 @@ nav:
           - operations/backup.md
       - Observe:
           - operations/status.md
+          - operations/doctor.md
           - operations/monitoring.md
           - operations/dashboard.md
           - operations/tracing.md

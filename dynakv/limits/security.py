@@ -124,3 +124,6 @@ AUDIT_WRITE_INTERVAL_MS: Final = 100
 
 # A node that stops waits this long for its audit records to be written.
 AUDIT_FLUSH_MS: Final = 2_000
+
+# A node checks at this interval whether its key and password files are world-readable.
+SECRET_FILES_CHECK_INTERVAL_MS: Final = 2_000

@@ -8,7 +8,7 @@ its queues, and the statistics of the disk.
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from dynakv import limits
 from dynakv.core.gossip.reachability import MemberView
@@ -208,6 +208,20 @@ class RequestLoad(Struct, frozen=True):
     write_p99_us: int = 0
 
 
+class HostStatus(Struct, frozen=True):
+    """The node's machine and configuration. `HostStatus` in the API describes the fields."""
+
+    open_files_max: int = 0
+    open_files_needed: int = 0
+    disk_free_bytes: int = 0
+    disk_total_bytes: int = 0
+    commits: int = 0
+    commit_p50_us: int = 0
+    commit_p99_us: int = 0
+    settings: dict[str, str] = {}
+    world_readable_files: dict[str, str] = {}
+
+
 class ServerStatus(Struct, frozen=True):
     """The status of a node and its server process, without the statistics of the disk."""
 
@@ -220,6 +234,7 @@ class ServerStatus(Struct, frozen=True):
     load: RequestLoad = RequestLoad()
     tls: TlsStatus | None = None
     advertised: dict[str, str] = {}  # The address that others should dial, by listener.
+    host: HostStatus = field(default_factory=HostStatus)
 
 
 def build_node_status(

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from dynakv.core.auth.rights import NO_USERS
 from dynakv.reports.nodes import NodeReport, build_node_reports
 from dynakv.reports.outage import OutageImpact, compute_impacts, describe_impacts
 from dynakv.reports.progress import ChangeProgress, change_progress
@@ -67,6 +68,8 @@ class ClusterStatus(Struct, frozen=True):
 def build_status(cluster: ClusterReplies) -> ClusterStatus:
     """Derive the status of the cluster from the nodes' responses."""
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
+    if not states and any(NO_USERS.reason in reply.error for reply in cluster.replies.values()):
+        return _status_without_users()
     if not states:
         return _unknown_status(cluster)
     layout = _most_common_layout(states)
@@ -170,6 +173,17 @@ def _describe_clock_outage(nodes: Sequence[NodeReport]) -> str:
         f"no node accepts requests until a majority of the {len(nodes)} nodes is up:"
         f" start {', '.join(down)}"
     )
+
+
+def _status_without_users() -> ClusterStatus:
+    """Return the status for the case that the nodes require a login, but have no users."""
+    problem = (
+        "the cluster has no admin password yet, so it rejects all requests. Set"
+        " auth.admin_password_file on a node, and start a majority of the nodes. If both are done,"
+        " the event admin_pending in that node's log gives the reason."
+    )
+    summary = "UNAVAILABLE - authentication is on, but the cluster has no admin password yet"
+    return ClusterStatus(Health.UNAVAILABLE, summary, "", "", 0, [], [], [problem])
 
 
 def _unknown_status(cluster: ClusterReplies) -> ClusterStatus:

@@ -14,10 +14,11 @@ from dynakv.node.keyspace_stats import build_keyspace_stats
 from dynakv.node.node import Node
 from dynakv.node.state.problems import Problem, ProblemKind
 from dynakv.node.state.tasks import TaskStatus
-from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
+from dynakv.node.status import HostStatus, RaftStatus, ServerStatus, StoreStats
 from dynakv.observability.histogram import Histogram
 from dynakv.observability.logging import dropped_log_lines
 from dynakv.observability.snapshot import MetricsSnapshot
+from dynakv.server.config.diagnostics import ConfigDiagnostics
 from dynakv.server.driver import Driver
 from dynakv.server.memory import build_memory_stats
 from dynakv.storage.engine import StorageEngine
@@ -47,16 +48,18 @@ class AdminService:
         *,
         last_salvage_ms: int = 0,
         advertised: dict[str, str] | None = None,
+        diagnostics: ConfigDiagnostics | None = None,
     ) -> None:
         """Administer `node`, which `driver` runs on `disk` and whose listeners use `resources`.
 
         `shares` are the memory limits that the node and the disk were given. `last_salvage_ms`
         is the Unix time at which the data directory was last salvaged, or 0. `advertised` has the
-        advertised address of each listener.
+        advertised address of each listener, and `diagnostics` describes the configuration.
         """
         self.loop_lag = Histogram()  # `measure_loop_lag` fills it.
         self._last_salvage_ms = last_salvage_ms
         self._advertised = advertised or {}
+        self._diagnostics = diagnostics
         self._shares = shares
         self._resources = resources or ListenerResources()
         self._node = node
@@ -86,6 +89,22 @@ class AdminService:
             driver.request_load(),
             tls.status() if tls else None,
             advertised=self._advertised,
+            host=self._host_status(),
+        )
+
+    def _host_status(self) -> HostStatus:
+        disk, commits = self._disk.disk_space(), self._driver.commit_latency()
+        diagnostics = self._diagnostics
+        return HostStatus(
+            open_files_max=self._resources.open_files_max,
+            open_files_needed=self._resources.open_files_needed,
+            disk_free_bytes=disk.free_bytes,
+            disk_total_bytes=disk.total_bytes,
+            commits=sum(commits.counts),
+            commit_p50_us=commits.quantile_us(0.5),
+            commit_p99_us=commits.quantile_us(0.99),
+            settings=diagnostics.settings if diagnostics else {},
+            world_readable_files=diagnostics.exposed_files if diagnostics else {},
         )
 
     def metrics(self) -> MetricsSnapshot:

@@ -52,6 +52,7 @@ from dynakv.security.tls import NodeTls
 from dynakv.server import encryption, join, salvage, systemd
 from dynakv.server.admin import AdminService
 from dynakv.server.config.checks import find_unusable_advertised
+from dynakv.server.config.diagnostics import ConfigDiagnostics
 from dynakv.server.config.load import check_stored_mode, resume_at_stored_address
 from dynakv.server.config.reload import ConfigReloader
 from dynakv.server.config.schema import ServerConfig
@@ -211,7 +212,10 @@ def _admin_service(
     config: ServerConfig,
     driver: Driver,
     resources: ListenerResources,
+    cleanup: AsyncExitStack,
 ) -> AdminService:
+    diagnostics = ConfigDiagnostics(config)
+    cleanup.callback(start_task(diagnostics.watch_files()).cancel)
     return AdminService(
         node,
         store,
@@ -220,6 +224,7 @@ def _admin_service(
         config.storage.memory_shares,
         last_salvage_ms=0 if config.in_memory else last_salvage_ms(config.node.data_dir),
         advertised=config.advertised_addresses,
+        diagnostics=diagnostics,
     )
 
 
@@ -280,11 +285,11 @@ async def _serve_with(
     driver = Driver(node, store, slow_request_ms=config.timing.slow_request_ms)
     bounds = config.limits
     resources = ListenerResources(bounds.connections_max, bounds.memory_bytes_max, tls)
-    admin = _admin_service(node, store, config, driver, resources)
     snapshots = _snapshot_service(store, config)
     async with AsyncExitStack() as cleanup:
         cleanup.callback(driver.halted.cancel)  # A closed store is not a failed disk.
         cleanup.push_async_callback(_exit_if_halted, driver, store, node, stop)
+        admin = _admin_service(node, store, config, driver, resources, cleanup)
         if isinstance(store, Store):
             _watch_store(store, config, driver, node, cleanup)
         cleanup.push_async_callback(snapshots.stop)

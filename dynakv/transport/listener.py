@@ -166,6 +166,13 @@ class ConnectionSlot:
             transport.abort()
 
 
+def _count_needed_files(connections: int) -> int:
+    """Return a limit on open files at which `ListenerResources` allows this many clients."""
+    bounds = limits.listeners
+    peers = min(bounds.PEER_CONNECTIONS_MAX, connections // (bounds.PEER_FILES_DIVISOR - 2))
+    return bounds.OPEN_FILES_RESERVED + connections + 2 * peers
+
+
 class ListenerResources:
     """The connection limits and memory budgets that all listeners of one node share."""
 
@@ -188,6 +195,8 @@ class ListenerResources:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if files == resource.RLIM_INFINITY:
             files = limits.server.OPEN_FILES_MAX
+        self.open_files_max = files
+        self.open_files_needed = _count_needed_files(connections_max)
         files -= bounds.OPEN_FILES_RESERVED
         peers = min(bounds.PEER_CONNECTIONS_MAX, files // bounds.PEER_FILES_DIVISOR)
         # The node opens as many connections to its peers as it accepts from them.

@@ -25,7 +25,7 @@ class GetNodeStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetNodeStatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "cluster_version", "newest_protocol_version", "advertised", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "differing_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "shared_settings", "problems", "tls", "last_backup_started_ms", "last_backup_name")
+    __slots__ = ("node_id", "version", "cluster_version", "newest_protocol_version", "advertised", "host", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "memory", "recovering_groups", "recovering_raft_groups", "differing_raft_groups", "exchanges", "tree_drifts", "downtime_ms_max", "shared_settings", "problems", "tls", "last_backup_started_ms", "last_backup_name")
     class AdvertisedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -52,6 +52,7 @@ class GetNodeStatusResponse(_message.Message):
     CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     NEWEST_PROTOCOL_VERSION_FIELD_NUMBER: _ClassVar[int]
     ADVERTISED_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     LAYOUT_DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +88,7 @@ class GetNodeStatusResponse(_message.Message):
     cluster_version: int
     newest_protocol_version: int
     advertised: _containers.ScalarMap[str, str]
+    host: HostStatus
     cluster_id: int
     epoch: int
     layout_digest: int
@@ -117,7 +119,43 @@ class GetNodeStatusResponse(_message.Message):
     tls: TlsStatus
     last_backup_started_ms: int
     last_backup_name: str
-    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ..., newest_protocol_version: _Optional[int] = ..., advertised: _Optional[_Mapping[str, str]] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., differing_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., last_backup_started_ms: _Optional[int] = ..., last_backup_name: _Optional[str] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ..., newest_protocol_version: _Optional[int] = ..., advertised: _Optional[_Mapping[str, str]] = ..., host: _Optional[_Union[HostStatus, _Mapping]] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., memory: _Optional[_Union[MemoryStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., recovering_raft_groups: _Optional[int] = ..., differing_raft_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., last_backup_started_ms: _Optional[int] = ..., last_backup_name: _Optional[str] = ...) -> None: ...
+
+class HostStatus(_message.Message):
+    __slots__ = ("open_files_max", "open_files_needed", "disk_free_bytes", "disk_total_bytes", "commits", "commit_p50_us", "commit_p99_us", "settings", "world_readable_files")
+    class SettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class WorldReadableFilesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    OPEN_FILES_MAX_FIELD_NUMBER: _ClassVar[int]
+    OPEN_FILES_NEEDED_FIELD_NUMBER: _ClassVar[int]
+    DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    COMMITS_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_P50_US_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_P99_US_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    WORLD_READABLE_FILES_FIELD_NUMBER: _ClassVar[int]
+    open_files_max: int
+    open_files_needed: int
+    disk_free_bytes: int
+    disk_total_bytes: int
+    commits: int
+    commit_p50_us: int
+    commit_p99_us: int
+    settings: _containers.ScalarMap[str, str]
+    world_readable_files: _containers.ScalarMap[str, str]
+    def __init__(self, open_files_max: _Optional[int] = ..., open_files_needed: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_total_bytes: _Optional[int] = ..., commits: _Optional[int] = ..., commit_p50_us: _Optional[int] = ..., commit_p99_us: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., world_readable_files: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class TlsStatus(_message.Message):
     __slots__ = ("certificate_expires_ms", "ca_expires_ms", "failed_handshakes")

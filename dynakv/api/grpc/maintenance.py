@@ -475,6 +475,7 @@ def _encode_status(status: ServerStatus, header: Header, wall_ms: int) -> pb.Get
         cluster_version=header.version,
         newest_protocol_version=header.newest_version,
         advertised=status.advertised,
+        host=pb.HostStatus(**asdict(status.host)),
         cluster_id=header.cluster_id,
         epoch=header.epoch,
         layout_digest=node.layout_digest,

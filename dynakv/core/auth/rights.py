@@ -13,7 +13,9 @@ _LOGIN_ENDED: Final = Failure(
     ErrorKind.UNAUTHENTICATED, "the credentials have expired or were revoked: log in again"
 )
 NO_USERS: Final = Failure(
-    ErrorKind.UNAVAILABLE, "nothing was done: this node has not received the cluster's users yet"
+    ErrorKind.UNAVAILABLE,
+    "nothing was done: this node has not received the cluster's users yet. A new cluster creates"
+    " its first user from auth.admin_password_file",
 )
 
 

@@ -397,14 +397,19 @@ def new_meta_group(members: Sequence[Member], keyspace_id: KeyspaceId, epoch: in
     )
 
 
+def meta_group_size(candidates: int) -> int:
+    """Return the number of replicas of the meta group if this many members can hold one."""
+    count = min(limits.topology.META_REPLICAS_MAX, candidates)
+    return count if count % 2 else count - 1
+
+
 def meta_replicas(members: Sequence[Member], current: Sequence[NodeId] = ()) -> tuple[NodeId, ...]:
     """Choose an odd number of members, sorted by ID, to replicate the cluster's metadata.
 
     The choice is spread over zones first, and then keeps as many `current` replicas as it can.
     """
     candidates = [member for member in members if member.weight] or list(members)
-    count = min(limits.topology.META_REPLICAS_MAX, len(candidates))
-    count -= 1 - count % 2
+    count = meta_group_size(len(candidates))
     chosen: list[NodeId] = []
     zones: Counter[str] = Counter()
     for _ in range(count):

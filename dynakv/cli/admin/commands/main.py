@@ -184,6 +184,48 @@ def what_if(
     run_and_exit(plan.show(addresses, changes, json_output=json_output))
 
 
+@app.command("doctor")
+def run_doctor(
+    *,
+    skip: Annotated[str, _option("--skip", "CHECK,...", "Checks to leave out.")] = "",
+    backup_age_max: Annotated[
+        str, _option("--backup-age-max", "TIME", "Report a last backup that is older than this.")
+    ] = "26h",
+    output: OutputOption = Output.TABLE,
+    endpoints: Endpoints = None,
+) -> None:
+    """Check for common mistakes, and say how to fix each one.
+
+    The command changes nothing. Run it from the network of your clients, because it dials the
+    addresses that the nodes advertise to them.
+
+    \b
+    Checks:
+      health        All nodes are up, and every key has a quorum.
+      meta-group    The meta group has a leader and its full size.
+      clocks        The clocks agree, and have not jumped.
+      open-files    The descriptor limit allows all client connections.
+      disk-space    At least 20 % of each disk is free.
+      fsync         Commits to the disk are fast enough.
+      addresses     The advertised addresses can be reached.
+      settings      All nodes have the same settings and version.
+      certificates  No certificate expires soon.
+      security      Authentication is not bypassed; secret files are private.
+      repair        Anti-entropy repair is running, and is not overdue.
+      backup        There is a recent backup.
+
+    Exit codes: 0 no findings; 2 only warnings; 3 a critical finding; 4 no node answered.
+    """
+    from dynakv import limits
+    from dynakv.cli.admin.doctor import command
+
+    age_ms = formats.parse_duration_ms(backup_age_max, "--backup-age-max", limits.api.TTL_MS_MAX)
+    skipped, json_output = [name for name in skip.split(",") if name], output is Output.JSON
+    run_and_exit(
+        command.run(settings.endpoints(endpoints), skipped, age_ms, json_output=json_output)
+    )
+
+
 @app.command("safe-to-stop")
 def check_safe_to_stop(
     ctx: typer.Context,

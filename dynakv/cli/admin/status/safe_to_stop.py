@@ -110,7 +110,7 @@ def build_report(cluster: ClusterReplies, nodes: str) -> StopReport:
     status = build_status(cluster)
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
-        raise UnreachableError(status.summary.removeprefix("UNKNOWN - "))
+        raise UnreachableError(status.summary.partition(" - ")[2])
     layout = max(states, key=lambda state: state.epoch)
     names = parse_members(nodes, layout, "NODE")
     stopping = frozenset(names)

@@ -68,7 +68,10 @@ def test_endpoints_may_come_from_the_environment(
 
 @pytest.mark.parametrize(
     "args",
-    ["status", "key k", "tasks", "raft status", "what-if --down n1", "ring plan", "keyspace list"],
+    [
+        *("status", "key k", "tasks", "raft status", "what-if --down n1", "ring plan"),
+        *("keyspace list", "doctor", "safe-to-stop n1"),
+    ],
 )
 def test_every_command_exits_with_4_if_no_node_responds(args: str) -> None:
     assert run(*args.split(), "-e", "127.0.0.1:1") == 4
