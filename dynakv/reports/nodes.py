@@ -6,7 +6,7 @@ also known for a node that does not respond.
 """
 
 from collections.abc import Iterator
-from statistics import median, mode
+from statistics import median_high, median_low, mode
 from typing import Any
 
 from msgspec import Struct
@@ -397,7 +397,11 @@ def _fields_by_name(
 
 
 def _clock_offset_ms(name: str, replies: dict[str, NodeReply]) -> int | None:
-    """Return the median of the peers' measurements of how far ahead a node's clock is, or None."""
+    """Return the median of the peers' measurements of how far ahead a node's clock is, or None.
+
+    Of two middle values, the one nearer to 0 counts. Their mean would let one wrong clock among
+    three make the other two appear wrong as well.
+    """
     measured = [
         peer.clock_offset_ms
         for reply in replies.values()
@@ -405,4 +409,4 @@ def _clock_offset_ms(name: str, replies: dict[str, NodeReply]) -> int | None:
         for peer in reply.status.peers
         if peer.node_id == name and peer.HasField("clock_offset_ms")
     ]
-    return round(median(measured)) if measured else None
+    return min(median_low(measured), median_high(measured), key=abs) if measured else None

@@ -14,6 +14,7 @@ from dynakv.core.topology.layout import (
     Member,
     Mode,
     NodeId,
+    SetWeight,
 )
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ChangeResponse, PutRequest
@@ -365,3 +366,11 @@ def test_a_ring_change_finishes_if_the_meta_group_would_move_to_a_member_that_is
     layout = cluster.nodes["n2"].layout
     assert layout.change is None
     assert layout.meta.placement == (meta_replicas,)
+
+    # Once the member is back, a change that changes nothing restores the usual placement.
+    if isinstance(change, Join):
+        cluster.restart(down)
+        cluster.pass_ms(3_000)
+        cluster.request(ChangeRing((SetWeight(NodeId("n2"), 1),), apply=True), "n2")
+        cluster.pass_ms(10_000)
+        assert len(members(cluster)[leader(cluster)].state.membership.voters) == 5

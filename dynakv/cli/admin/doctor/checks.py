@@ -154,15 +154,8 @@ def _check_clocks(evidence: Evidence) -> Iterator[_Fault]:
     yield from _reported(evidence, ("clock_out_of_sync", "clock_behind"), _FIX_CLOCK)
     warning_ms = limits.clock.OFFSET_WARNING_MS
     for node in evidence.status.nodes:
-        # The median of two peers' measurements would also blame the nodes whose clocks are right.
-        offsets_ms = [
-            peer.clock_offset_ms
-            for other in evidence.nodes.values()
-            for peer in other.peers
-            if peer.node_id == node.node and peer.HasField("clock_offset_ms")
-        ]
-        if 2 * sum(abs(ms) > warning_ms for ms in offsets_ms) > len(offsets_ms):
-            offset = f"{node.clock_offset_ms or max(offsets_ms, key=abs):+,} ms"
+        if abs(node.clock_offset_ms or 0) > warning_ms:
+            offset = f"{node.clock_offset_ms:+,} ms"
             message = f"the clock is {offset} off the other nodes, more than {warning_ms} ms"
             yield _Fault(node.node, message, _FIX_CLOCK)
         if node.clock_jumps:
