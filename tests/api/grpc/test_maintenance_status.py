@@ -17,6 +17,7 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.status import (
     ExchangeStatus,
+    HostStatus,
     MemoryStats,
     NodeStatus,
     PeerStatus,
@@ -56,6 +57,7 @@ STATUS = ServerStatus(
     ),
     uptime_ms=8,
     queues=QueueStats(10, 11, 12),
+    host=HostStatus(commits=61, settings={"gc.grace_ms": "62"}),
     memory=MemoryStats(rss_bytes=41, raft_logs_bytes=42),
     load=RequestLoad(1.5, 2.5, 0.5, 51, 52, 53, 54),
 )
@@ -104,6 +106,7 @@ def test_the_status_contains_every_field(run: Run) -> None:
     header = node.header()
     assert status_of(node, run) == pb.GetNodeStatusResponse(
         node_id="n1",
+        host=pb.HostStatus(commits=61, settings={"gc.grace_ms": "62"}),
         version=__version__,
         cluster_id=header.cluster_id,
         epoch=1,
