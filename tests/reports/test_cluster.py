@@ -326,8 +326,17 @@ def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
         n2=NodeReply(state(3, "n2"), status("n2", offsets={"n1": 4, "n3": -30}), 1.0),
         n3=NodeReply(state(3, "n3"), status("n3", offsets={"n1": 6, "n2": 170}), 1.0),
     )
-    assert [node.clock_offset_ms for node in result.nodes] == [5, 160, -25]
-    assert result.problems == ["n2 has a clock offset of +160 ms"]
+    assert [node.clock_offset_ms for node in result.nodes] == [4, 150, -20]
+    assert result.problems == ["n2 has a clock offset of +150 ms"]
+
+
+def test_one_wrong_clock_does_not_make_the_others_appear_wrong() -> None:
+    result = status_with(
+        n1=NodeReply(state(3, "n1"), status("n1", offsets={"n2": 400, "n3": 0}), 1.0),
+        n2=NodeReply(state(3, "n2"), status("n2", offsets={"n1": -400, "n3": -400}), 1.0),
+        n3=NodeReply(state(3, "n3"), status("n3", offsets={"n1": 0, "n2": 400}), 1.0),
+    )
+    assert result.problems == ["n2 has a clock offset of +400 ms"]
 
 
 def test_a_node_that_a_peer_cannot_reach_is_a_problem() -> None:
