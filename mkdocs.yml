@@ -23,6 +23,9 @@ theme:
       scheme: slate
       toggle: {icon: material/weather-sunny, name: Switch to light mode}
 
+extra_css:
+  - stylesheets/tables.css
+
 exclude_docs: |
   /hooks/
   __pycache__/
@@ -42,8 +45,26 @@ markdown_extensions:
 
 plugins:
   - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            docstring_section_style: list
+            # Only the client's own code uses the two names.
+            filters: ["!^_", "!^(constructor_arguments|set_outcome)$"]
+            heading_level: 3
+            inherited_members: true
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_bases: false
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
 
 hooks:
+  - docs/hooks/generate_reference.py
   - docs/hooks/repository_links.py
 
 nav:
@@ -91,7 +112,19 @@ nav:
           - operations/encryption.md
           - operations/vulnerabilities.md
   - Reference:
-      - reference/commands.md
+      - reference/configuration.md
+      - Commands:
+          - reference/commands.md
+          - reference/dynakv.md
+          - reference/dynakv-cli.md
+          - reference/dynakv-admin.md
+      - APIs:
+          - reference/python.md
+          - reference/grpc.md
+          - reference/http.md
+          - reference/redis.md
+          - reference/errors.md
+      - reference/metrics.md
       - reference/events.md
       - reference/changelog.md
   - Internals:

@@ -98,18 +98,23 @@ class OperatorNeededError(StorageError):
 class ErrorKind(Enum):
     """The category of a `Failure`, which determines its exception class and API status code."""
 
-    # UsageError: the request exceeds a limit or names something that does not exist.
+    # The request is malformed, exceeds a limit, or names something that does not exist.
     INVALID = "invalid"
-    # UsageError: the request needs another keyspace mode or cluster state.
+    # The request needs another keyspace mode, another cluster state or another stored value.
     PRECONDITION = "precondition"
-    # RefusedError: too few replicas are up, or the node's clock is out of sync.
+    # Too few replicas are up, a Raft group has no leader, or the node cannot serve at the moment,
+    # for example because its clock is out of sync.
     UNAVAILABLE = "unavailable"
-    EXHAUSTED = "exhausted"  # RefusedError: a queue is full. Retry later.
-    TIMEOUT = "timeout"  # RefusedError: too few replicas responded to a read in time.
-    UNKNOWN = "unknown"  # UnknownOutcomeError: a write may have been applied.
-    # AuthenticationError: the credentials are missing, wrong, expired or revoked.
+    # The node is overloaded, or there were too many wrong passwords.
+    EXHAUSTED = "exhausted"
+    # Too few replicas responded to a read in time.
+    TIMEOUT = "timeout"
+    # A write may have been applied, or may still be applied.
+    UNKNOWN = "unknown"
+    # The credentials are missing, wrong, expired or revoked.
     UNAUTHENTICATED = "unauthenticated"
-    DENIED = "denied"  # PermissionDeniedError: no role of the user allows the request.
+    # No role of the user allows the request.
+    DENIED = "denied"
 
     @property
     def retry(self) -> Literal["never", "safe", "same-stamp"]:

@@ -1,4 +1,4 @@
-"""A node's metrics in the text format of Prometheus. `docs/operations/monitoring.md` lists them.
+"""A node's metrics in the text format of Prometheus.
 
 The node keeps plain integers, and a scrape converts a `MetricsSnapshot` of them. Names follow
 https://prometheus.io/docs/practices/naming/. Labels name keyspaces and peers, but never keys or
@@ -164,7 +164,7 @@ def _node(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     )
     yield _gauge("uptime_seconds", "Time since this node started.", status.uptime_ms / 1000)
     yield _gauge("layout_epoch", "The version of this node's cluster layout.", snapshot.epoch)
-    yield _gauge("cluster_members", "Members in that layout.", len(status.node.peers) + 1)
+    yield _gauge("cluster_members", "Members of the cluster.", len(status.node.peers) + 1)
     yield _gauge(
         "last_backup_timestamp_seconds",
         "The Unix time at which the cluster's last complete backup began, or 0 if there is none.",
@@ -340,7 +340,8 @@ def _tls(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     expires_ms = {"node": tls.certificate_expires_ms, "ca": tls.ca_expires_ms} if tls else {}
     yield _gauge(
         "certificate_expiry_timestamp_seconds",
-        "The Unix time at which the node's certificate or its CA expires.",
+        "The Unix time at which the node's certificate (node) or its CA (ca) expires. It has no"
+        " series without TLS.",
         {certificate: unix_ms / 1000 for certificate, unix_ms in expires_ms.items()},
         "certificate",
     )
@@ -359,8 +360,8 @@ def _storage(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         {(): snapshot.commit_latency},
     )
     yield _gauge("disk_used_bytes", "The size of the database files.", disk.used_bytes)
-    yield _gauge("disk_free_bytes", "Available space on their file system.", disk.free_bytes)
-    yield _gauge("disk_size_bytes", "The size of that file system.", disk.total_bytes)
+    yield _gauge("disk_free_bytes", "Available space on the data file system.", disk.free_bytes)
+    yield _gauge("disk_size_bytes", "The size of the data file system.", disk.total_bytes)
     yield _gauge(
         "disk_reserve_bytes",
         "The free space below which this node accepts at most deletes.",

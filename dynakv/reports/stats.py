@@ -12,7 +12,7 @@ STATS_HEADINGS: Final = ("EPOCH", "REQ/S", "DATA", "FREE", "AGE")
 
 
 class MemberStats(Struct, frozen=True):
-    """A member's layout epoch, load and disk space. `ring.proto` describes the fields."""
+    """A member's layout epoch, load and disk space. `age_ms` is the age of these values."""
 
     age_ms: int
     epoch: int

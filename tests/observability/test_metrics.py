@@ -1,11 +1,9 @@
-"""The exposed metrics have the node's values, follow the conventions, and are all documented."""
+"""The exposed metrics have the node's values and follow the conventions."""
 
 import asyncio
-import re
 import shutil
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -17,14 +15,12 @@ from dynakv.core.topology.layout import encode
 from dynakv.node.state.metrics import Metrics
 from dynakv.observability.histogram import Histogram
 from dynakv.observability.loop_lag import measure_loop_lag
-from dynakv.observability.metrics import SnapshotCollector, render_metrics
+from dynakv.observability.metrics import render_metrics
 from dynakv.observability.snapshot import MetricsSnapshot
 from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver
 from dynakv.storage.memory import MemoryEngine
 from tests.support.cluster import Cluster
-
-REFERENCE = Path(__file__).parents[2] / "docs/operations/monitoring.md"
 
 
 def snapshot_of(cluster: Cluster) -> MetricsSnapshot:
@@ -92,20 +88,6 @@ def test_a_blocked_event_loop_shows_as_lag() -> None:
     histogram = Histogram()
     asyncio.run(block_once())
     assert histogram.total_us >= 50_000
-
-
-def test_the_reference_lists_every_metric_with_its_type_and_labels() -> None:
-    rows = re.findall(r"^\| `(dynakv_\w+)` \| (\w+) \|([^|]*)\|", REFERENCE.read_text(), re.M)
-    documented = {name: (kind, re.findall(r"\w+", labels)) for name, kind, labels in rows}
-    exposed = {
-        family.name + "_total" * (family.type == "counter"): (
-            family.type,
-            list(family._labelnames),  # type: ignore[attr-defined]
-        )
-        for family in SnapshotCollector(snapshot_of(Cluster())).collect()
-        if family.name.startswith("dynakv_")
-    }
-    assert documented == exposed
 
 
 @pytest.mark.slow

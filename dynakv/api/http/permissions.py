@@ -5,7 +5,7 @@ from typing import Final
 
 
 class Requirement(Enum):
-    """The permission that a route needs. The values appear in `docs/operations/authorization.md`.
+    """The permission that a route needs. The values appear in the documentation.
 
     For the routes of keys, the gate requires only a login. The node then checks the keyspace and
     the keys of each request that the route submits (`ClientHandler.submit`).
@@ -115,13 +115,3 @@ def route_name(method: str, path: str) -> str:
     method = "GET" if method == "HEAD" else method
     is_dashboard_file = method == "GET" and path.startswith("/dashboard/")
     return DASHBOARD_FILES if is_dashboard_file else f"{method} {path}"
-
-
-def as_markdown() -> str:
-    """Format the table for `docs/operations/authorization.md`."""
-    lines = ["| HTTP routes | Permission |", "|---|---|"]
-    lines += [
-        f"| {', '.join(f'`{name}`' for name in names)} | {requirement.value} |"
-        for requirement, names in _ROUTES.items()
-    ]
-    return "\n".join(lines) + "\n"

@@ -49,7 +49,10 @@ _DIGEST_BYTES = 8
 
 
 class Mode(Enum):
-    """The replication mode of a keyspace, which determines how its writes are ordered."""
+    """The replication mode of a keyspace, which determines how its writes are ordered.
+
+    Use `LEADERLESS` or `RAFT`. `ORDERED` is reserved, and no keyspace can have it.
+    """
 
     LEADERLESS = "leaderless"
     ORDERED = "ordered"
@@ -57,7 +60,10 @@ class Mode(Enum):
 
 
 class ConsistencyLevel(Enum):
-    """The number of replicas that must respond before a request succeeds."""
+    """The number of replicas that must respond before a request succeeds.
+
+    The levels are `ONE`, `QUORUM` (a majority) and `ALL`.
+    """
 
     ONE = "one"
     QUORUM = "quorum"

@@ -11,7 +11,6 @@ import httpx
 import pytest
 
 from dynakv import limits
-from dynakv.api.http import permissions
 from dynakv.api.http import server as http_server
 from dynakv.api.http.app import create_app
 from dynakv.api.http.gate import list_rules
@@ -45,7 +44,6 @@ from tests.support.access_matrix import (
 from tests.support.http import assert_problem
 from tests.support.security import basic
 
-DOCS = Path(__file__).resolve().parents[3] / "docs/operations/authorization.md"
 DATA, CLUSTER = "/v1/keyspaces/SPACE", "/v1/cluster"
 GET, PUT = '{"op":"get","key":"KEY1"}', '{"op":"put","key":"KEY2","value":"1"}'
 
@@ -188,10 +186,6 @@ def test_every_route_declares_a_permission_and_is_in_the_matrix() -> None:
         if rule.method == method and rule.pattern.match(url.partition("?")[0])
     }
     assert tested == set(ROUTE_PERMISSIONS)
-
-
-def test_the_documentation_contains_the_current_table() -> None:
-    assert permissions.as_markdown() in DOCS.read_text(encoding="utf-8")
 
 
 @pytest.mark.slow

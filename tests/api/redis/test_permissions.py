@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import hiredis
@@ -13,7 +12,6 @@ import redis.asyncio
 
 from dynakv.api.redis import server as redis_server
 from dynakv.api.redis.commands import atomic, table
-from dynakv.api.redis.protocol import permissions
 from dynakv.server.ports import HOST
 from tests.support.access_matrix import (
     ADMINS,
@@ -38,7 +36,6 @@ from tests.support.access_matrix import (
 )
 from tests.support.redis import encoded
 
-DOCS = Path(__file__).resolve().parents[3] / "docs/operations/authorization.md"
 LATER_S = 4_000_000_000
 # The commands that succeed in both kinds of keyspace, by the users who may run them.
 COMMANDS = {
@@ -124,10 +121,6 @@ def test_the_matrix_has_every_command() -> None:
     texts = [text for operation in list_operations("raft") for text in operation.request.split(";")]
     without_login = {"AUTH", "QUIT", "RESET"}
     assert {text.split()[0].upper() for text in texts} | without_login == set(table.CATALOG)
-
-
-def test_the_documentation_contains_the_current_table() -> None:
-    assert permissions.as_markdown() in DOCS.read_text(encoding="utf-8")
 
 
 @pytest.mark.slow

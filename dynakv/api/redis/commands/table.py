@@ -1,8 +1,8 @@
 """The table of all supported Redis commands.
 
-The server looks up commands in this table, COMMAND reports it to clients, and the table in
-`docs/how-to/redis.md` is generated from it. To add a command, add it to `COMMANDS` in the module of
-its group, then update the page with the output of `as_markdown`.
+The server looks up commands in this table, COMMAND reports it to clients, and the Redis
+reference of the documentation is generated from it. To add a command, add it to `COMMANDS` in the
+module of its group.
 """
 
 from dataclasses import replace
@@ -90,17 +90,3 @@ def commands_by_name() -> dict[bytes, Command]:
         for command in CATALOG.values()
         for name in (command.name, command.name.lower())
     }
-
-
-def as_markdown() -> str:
-    """Format the command table for `docs/how-to/redis.md`."""
-    lines = ["| Command | Supported | Notes |", "|---|---|---|"]
-    lines += [
-        f"| {command.name} | {command.support.value} | {command.summary} |"
-        for command in CATALOG.values()
-    ]
-    for group, names in UNSUPPORTED.items():
-        lines.append(
-            f"| {', '.join(names.split())} | no | Other {group} commands are also missing. |"
-        )
-    return "\n".join(lines) + "\n"

@@ -98,13 +98,3 @@ def list_checks(requirement: Requirement, command: Command, request: Request) ->
         and _SET_OPTIONS_THAT_READ.isdisjoint(map(bytes.upper, request[3:]))
     )
     return [(_WRITE, keys)] if is_blind else [(_WRITE, keys), (_READ, keys)]
-
-
-def as_markdown() -> str:
-    """Format the table for `docs/operations/authorization.md`."""
-    lines = ["| Redis commands | Permission |", "|---|---|"]
-    lines += [
-        f"| {', '.join(names.split()).replace('|', ' ')} | {requirement.value} |"
-        for requirement, names in _COMMANDS.items()
-    ]
-    return "\n".join(lines) + "\n"

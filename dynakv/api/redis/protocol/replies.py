@@ -28,7 +28,7 @@ NULL_ARRAYS: Final = {2: b"*-1\r\n", 3: b"_\r\n"}
 _BULK_HEADERS: Final = tuple(b"$%d\r\n" % length for length in range(1_024))
 _BULK_HEADER_COUNT: Final = len(_BULK_HEADERS)
 
-_CODES: Final = {
+CODES: Final = {
     ErrorKind.INVALID: "ERR",
     ErrorKind.PRECONDITION: "ERR",
     ErrorKind.UNAVAILABLE: "UNAVAILABLE",
@@ -92,12 +92,12 @@ def error(message: str) -> bytes:
 
 def failure(cause: Failure) -> bytes:
     """Encode a failure of the node as an error whose code shows whether a retry is safe."""
-    return error(f"{_CODES[cause.kind]} {cause.reason}")
+    return error(f"{CODES[cause.kind]} {cause.reason}")
 
 
 def failure_error(cause: Failure) -> CommandError:
     """Return the exception whose reply is the same as `failure(cause)`."""
-    return CommandError(f"{_CODES[cause.kind]} {cause.reason}")
+    return CommandError(f"{CODES[cause.kind]} {cause.reason}")
 
 
 def array(items: Sequence[bytes]) -> bytes:

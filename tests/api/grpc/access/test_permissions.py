@@ -2,7 +2,6 @@
 
 import pkgutil
 from importlib import import_module
-from pathlib import Path
 
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
@@ -26,8 +25,3 @@ def test_every_method_of_the_client_port_declares_its_permission() -> None:
 def test_only_health_checks_are_public() -> None:
     public = {name for name, table in PERMISSIONS.items() if Requirement.PUBLIC in table.values()}
     assert public == {"grpc.health.v1.Health"}
-
-
-def test_the_documentation_lists_every_method() -> None:
-    page = (Path(__file__).parents[4] / "docs/operations/authorization.md").read_text()
-    assert not [name for table in PERMISSIONS.values() for name in table if f"`{name}`" not in page]

@@ -1,6 +1,4 @@
-"""Tests of the command table and of its copy in the documentation."""
-
-from pathlib import Path
+"""Tests of the command table."""
 
 import pytest
 
@@ -10,12 +8,6 @@ from dynakv.api.redis.protocol.command import CommandKind
 from dynakv.node.messages.client import ExecuteRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
-
-DOCS = Path(__file__).resolve().parents[4] / "docs/how-to/redis.md"
-
-
-def test_the_documentation_contains_the_current_command_table() -> None:
-    assert table.as_markdown() in DOCS.read_text(encoding="utf-8")
 
 
 def test_no_command_is_both_supported_and_unsupported() -> None:
