@@ -27,6 +27,7 @@ _NEEDS: Final = {
     Requirement.REQUEST: "[by keyspace and key](../operations/authorization.md#keys)",
     Requirement.MONITOR: "`monitor` on the cluster",
     Requirement.ADMIN: "`admin` on the cluster",
+    None: "denied to all users",  # The method is missing from the permission table.
 }
 # The lists of descriptors that each kind of descriptor contains.
 _CHILDREN: Final = {
@@ -98,7 +99,7 @@ def generate() -> Iterator[str]:
                 + "stream of " * method.server_streaming
                 + protos.link(method.output_type),
                 inline(require(protos.comments[f"{name}.{method.name}"], f"rpc {method.name}")),
-                _NEEDS[requirements[method.name]],
+                _NEEDS[requirements.get(method.name)],
             )
             for method in protos.descriptors[name].method
         ]
