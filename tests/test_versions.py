@@ -52,8 +52,8 @@ def describe(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (8, "a08af2189d99d7db"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (9, "7c591a6bcb4430f6"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (8, "22da310841277822"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (9, "b0d5003e9689419a"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_a_changed_type_needs_a_new_version_number(

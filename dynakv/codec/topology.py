@@ -17,6 +17,12 @@ from dynakv.core.auth.changes import AuthChange
 from dynakv.core.topology.changes import ChangeRing, LayoutChange, RecordBackup, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import LastBackup
+from dynakv.core.topology.restore import (
+    BeginRestore,
+    CheckpointRestore,
+    FinishRestore,
+    RestoreChange,
+)
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.node.messages.topology import (
     FetchLayoutRequest,
@@ -52,6 +58,8 @@ def _fill_propose_request(out: pb.ProposeLayoutRequest, request: ProposeLayoutRe
             out.revert.CopyFrom(layout.encode_revert_ring(change))
         case RecordBackup(backup):
             out.backup.name, out.backup.started_ms = backup.name, backup.started_ms
+        case BeginRestore() | CheckpointRestore() | FinishRestore():
+            out.restore = msgpack.encode(change)
         case _:
             out.auth = msgpack.encode(change)
 
@@ -77,6 +85,9 @@ def _decode_propose_request(wire: pb.ProposeLayoutRequest) -> ProposeLayoutReque
             case "backup":
                 backup = LastBackup(wire.backup.name, wire.backup.started_ms)
                 change = RecordBackup(backup, wire.timeout_ms)
+            case "restore":
+                change = msgpack.decode(wire.restore, type=RestoreChange)
+                change = replace(change, timeout_ms=wire.timeout_ms)
             case "auth":
                 change = msgpack.decode(wire.auth, type=AuthChange)
                 change = replace(change, timeout_ms=wire.timeout_ms)

@@ -7,6 +7,9 @@ KEYSPACE_NAME_BYTES_MAX: Final = 64
 # Every node and client keeps the placement of every keyspace in memory.
 KEYSPACES_MAX: Final = 64
 
+# The text that identifies the backup from which a staging keyspace is being restored.
+RESTORE_SOURCE_BYTES_MAX: Final = 256
+
 # The highest Redis database number for SELECT. There is one number for each possible keyspace.
 REDIS_DB_MAX: Final = KEYSPACES_MAX - 1
 

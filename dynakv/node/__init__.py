@@ -5,6 +5,7 @@ only from the rows below it:
 
     node.py  write_queue.py              the node, and the drivers' disk queue
     status.py  keyspace_stats.py         the status report and the statistics for metrics
+    restore.py                           the writes of a restore from a backup
     topology  membership                 layout changes; heartbeats, gossip, rollback detection
     repair                               anti-entropy, scrub, tombstone GC, recovery of lost data
     coordinator  multiraft  hints        quorum reads and writes; Raft keyspaces; hinted handoff

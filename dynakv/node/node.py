@@ -57,6 +57,7 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
     count_entries,
 )
 from dynakv.node.messages.effects import Effect, Now
@@ -96,6 +97,7 @@ from dynakv.node.replica.watermarks import highest_watermark
 from dynakv.node.request.timestamps import TimestampAllocator, stamp_wait_ms
 from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
 from dynakv.node.request.validation import validate_request
+from dynakv.node.restore import RestoreWriter
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -179,6 +181,9 @@ class Node:
         # Client requests.
         self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
         self._exporter = Exporter(ctx, self._replica, self.raft.export)
+        self._restore_writer = RestoreWriter(
+            ctx, self._replica, self._hints.record_missed_write, self.raft.router
+        )
         self._batcher = RequestBatcher(
             ctx, self._replica, self._hints.record_missed_write, self._timestamps
         )
@@ -463,13 +468,16 @@ class Node:
             ctx.runtime.throttle.count_request()
         failure = validate_request(ctx, request)
         if failure is not None:
-            if request.keyspace in ctx.topology.by_name:
+            if request.keyspace in ctx.topology.by_name or isinstance(request, RestoreRequest):
                 self._reject(call_id, request, failure)
             else:
                 self._unknown_keyspaces.resolve(call_id, request, failure)
             return
-        placement = ctx.topology.by_name[request.keyspace]
         deadline_ms = ctx.runtime.deadline(request.timeout_ms)
+        if isinstance(request, RestoreRequest):
+            self._restore_writer.serve(call_id, request, deadline_ms)
+            return
+        placement = ctx.topology.by_name[request.keyspace]
         if isinstance(request, ExportRequest):
             self._exporter.serve(call_id, request, placement, deadline_ms)
         elif placement.raft:
@@ -528,7 +536,7 @@ class Node:
                 QuorumCount(ctx, call_id, request, deadline_ms).start()
             case ReplicateRequest():
                 replicate(ctx, self._replica, call_id, request, deadline_ms)
-            case ExecuteRequest() | ExportRequest():
+            case ExecuteRequest() | ExportRequest() | RestoreRequest():
                 raise AssertionError("the coordinator does not serve this kind of request")
             case _:
                 assert_never(request)

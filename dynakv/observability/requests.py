@@ -31,6 +31,7 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
     count_entries,
 )
 from dynakv.node.status import RequestLoad
@@ -51,6 +52,7 @@ _OPERATIONS: Final[dict[type, str]] = {
     ExportRequest: "export",
     ExecuteRequest: "execute",
     ReplicateRequest: "replicate",
+    RestoreRequest: "restore",
 }
 _READS: Final = ("get", "list", "count")
 _BULK: Final = ("export",)  # These slow operations would distort the latency in the node's status.

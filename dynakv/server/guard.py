@@ -17,6 +17,7 @@ from dynakv.core.caller import Caller
 from dynakv.core.topology.changes import LayoutChange, RecordBackup, RingRequest
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.core.topology.layout import Layout
+from dynakv.core.topology.restore import RestoreChange
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import AccessControl
 from dynakv.node.messages.client import (
@@ -30,6 +31,7 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
 )
 from dynakv.node.request.authorization import Permit, authorize_request
 
@@ -88,7 +90,7 @@ def _operation_of(message: ClientRequest) -> str:
 
 def _details_of(change: LayoutChange) -> dict[str, object]:
     """Return the fields of a layout change that may be logged."""
-    if isinstance(change, KeyspaceChange | RingRequest | RecordBackup):
+    if isinstance(change, KeyspaceChange | RestoreChange | RingRequest | RecordBackup):
         details: dict[str, object] = to_builtins(change)
         del details["timeout_ms"]
         return _truncate_texts(details)
@@ -114,6 +116,8 @@ def _keys_of(message: DataRequest) -> list[bytes]:
             return [message.start] if message.start else []
         case ExportRequest():
             return []
+        case RestoreRequest():
+            return [record.key for record in message.records]
         case ReplicateRequest():
             return [message.key]
         case _:

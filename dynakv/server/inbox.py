@@ -26,6 +26,7 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
 )
 from dynakv.node.messages.peer import CONTROL_REQUESTS, PeerRequest, PeerResponse
 from dynakv.node.messages.repair import KeyDigestsRequest
@@ -183,6 +184,8 @@ def _with_time_left(message: ClientRequest, remaining_s: float) -> ClientRequest
 def _value_bytes(message: ClientRequest) -> int:
     if isinstance(message, PutRequest):
         return put_bytes(message)
+    if isinstance(message, RestoreRequest):
+        return sum([len(record.value or b"") for record in message.records])
     if isinstance(message, ReplicateRequest):
         return len(message.value or b"")
     return batches_bytes(message.batches) if isinstance(message, ExecuteRequest) else 0

@@ -890,7 +890,7 @@ class ForwardExportResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[RaftResult, str]] = ..., node: _Optional[str] = ..., view_id: _Optional[int] = ..., index: _Optional[int] = ..., records: _Optional[_Union[Records, _Mapping]] = ..., last: bool = ...) -> None: ...
 
 class ProposeLayoutRequest(_message.Message):
-    __slots__ = ("create", "alter", "drop", "ring", "revert", "backup", "auth", "timeout_ms")
+    __slots__ = ("create", "alter", "drop", "ring", "revert", "backup", "auth", "restore", "timeout_ms")
     CREATE_FIELD_NUMBER: _ClassVar[int]
     ALTER_FIELD_NUMBER: _ClassVar[int]
     DROP_FIELD_NUMBER: _ClassVar[int]
@@ -898,6 +898,7 @@ class ProposeLayoutRequest(_message.Message):
     REVERT_FIELD_NUMBER: _ClassVar[int]
     BACKUP_FIELD_NUMBER: _ClassVar[int]
     AUTH_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     create: _keyspaces_pb2.CreateKeyspaceRequest
     alter: _keyspaces_pb2.AlterKeyspaceRequest
@@ -906,8 +907,9 @@ class ProposeLayoutRequest(_message.Message):
     revert: _ring_changes_pb2.RevertRingRequest
     backup: _backup_pb2.RecordBackupRequest
     auth: bytes
+    restore: bytes
     timeout_ms: int
-    def __init__(self, create: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., alter: _Optional[_Union[_keyspaces_pb2.AlterKeyspaceRequest, _Mapping]] = ..., drop: _Optional[_Union[_keyspaces_pb2.DropKeyspaceRequest, _Mapping]] = ..., ring: _Optional[_Union[_ring_changes_pb2.ChangeRingRequest, _Mapping]] = ..., revert: _Optional[_Union[_ring_changes_pb2.RevertRingRequest, _Mapping]] = ..., backup: _Optional[_Union[_backup_pb2.RecordBackupRequest, _Mapping]] = ..., auth: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, create: _Optional[_Union[_keyspaces_pb2.CreateKeyspaceRequest, _Mapping]] = ..., alter: _Optional[_Union[_keyspaces_pb2.AlterKeyspaceRequest, _Mapping]] = ..., drop: _Optional[_Union[_keyspaces_pb2.DropKeyspaceRequest, _Mapping]] = ..., ring: _Optional[_Union[_ring_changes_pb2.ChangeRingRequest, _Mapping]] = ..., revert: _Optional[_Union[_ring_changes_pb2.RevertRingRequest, _Mapping]] = ..., backup: _Optional[_Union[_backup_pb2.RecordBackupRequest, _Mapping]] = ..., auth: _Optional[bytes] = ..., restore: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class ProposeLayoutResponse(_message.Message):
     __slots__ = ("epoch", "keyspace_id", "kind", "reason")

@@ -22,7 +22,7 @@ from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.access import service as auth
 from dynakv.api.grpc.access.gate import CallGate
 from dynakv.api.grpc.access.recipient import RecipientGate
-from dynakv.api.grpc.backup import export
+from dynakv.api.grpc.backup import export, restore
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
@@ -185,7 +185,9 @@ async def serve_clients(
         maintenance.handlers(node, admin, wall_ms, snapshots, node.access),
     )
     _add_service(server, auth.SERVICE.full_name, auth.handlers(node))
-    _add_service(server, export.SERVICE.full_name, export.ExportMethods(node, wall_ms).handlers())
+    backup_methods = export.ExportMethods(node, wall_ms).handlers()
+    backup_methods |= restore.RestoreMethods(node).handlers()
+    _add_service(server, export.SERVICE.full_name, backup_methods)
     health_servicer = _Health()
     _add_service(server, health.SERVICE_NAME, health_servicer.handlers())
     _add_reflection(server, *_CLIENT_SERVICES, health.SERVICE_NAME)

@@ -31,6 +31,9 @@ _CLUSTER_ADMIN: Final = Grant(Permission.ADMIN)
 # The punctuation allows for the subjects of external tokens, such as email addresses.
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@+|:-]*")
 _KEYSPACE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_PASSWORD_HASH: Final = re.compile(
+    r"\$argon2id\$v=19\$m=([0-9]{1,9}),t=([0-9]{1,9}),p=1(\$[A-Za-z0-9+/]{1,86}){2}"
+)
 
 
 class _Change(Struct, frozen=True, tag=True, kw_only=True):
@@ -113,10 +116,17 @@ class RotateTokenKey(_Change, frozen=True):
     revoke: bool = False  # Discard the previous keys, which invalidates all issued tokens.
 
 
+class RestoreAccounts(_Change, frozen=True):
+    """A request to create or overwrite users and roles from a backup. All others are kept."""
+
+    users: tuple[User, ...]
+    roles: tuple[Role, ...]
+
+
 NodeOnlyChange = InitializeAuth | ResetAdmin
 _UserChange = CreateUser | AlterUser | ChangePassword | DropUser
 _RoleChange = CreateRole | AlterRole | DropRole
-AuthChange = NodeOnlyChange | _UserChange | _RoleChange | RotateTokenKey
+AuthChange = NodeOnlyChange | _UserChange | _RoleChange | RotateTokenKey | RestoreAccounts
 
 
 class _RejectedError(Exception):
@@ -162,6 +172,8 @@ def describe_auth_change(change: AuthChange) -> str:
                 "add grants": tuple(map(describe_grant, change.add_grants)),
                 "remove grants": tuple(map(describe_grant, change.remove_grants)),
             }
+        case RestoreAccounts():
+            details = {"users": [str(len(change.users))], "roles": [str(len(change.roles))]}
         case RotateTokenKey():
             details = {"previous keys": ["revoked" if change.revoke else "kept"]}
         case _:
@@ -174,6 +186,8 @@ def describe_auth_subject(change: AuthChange) -> str:
     """Return "user 'name'", "role 'name'" or "the token key", for use in a message."""
     if isinstance(change, RotateTokenKey):
         return "the token key"
+    if isinstance(change, RestoreAccounts):
+        return "the users and roles"
     if isinstance(change, NodeOnlyChange):
         return f"user {ADMIN_USER!r}"
     return f"{'user' if isinstance(change, _UserChange) else 'role'} {change.name!r:.140}"
@@ -201,6 +215,8 @@ def _apply(state: AuthState | None, change: AuthChange, version: int) -> AuthSta
     if isinstance(change, RotateTokenKey):
         keys = (change.token_key, *(() if change.revoke else state.token_keys))
         return replace(state, token_keys=keys[: limits.topology.TOKEN_KEYS_MAX])
+    if isinstance(change, RestoreAccounts):
+        return _restore_accounts(state, change)
     if isinstance(change, _RoleChange):
         return _change_role(state, change)
     users = {user.name: user for user in state.users}
@@ -210,6 +226,42 @@ def _apply(state: AuthState | None, change: AuthChange, version: int) -> AuthSta
         _check_user(user, [role.name for role in state.roles])
         users[user.name] = user
     return replace(state, users=tuple(users[name] for name in sorted(users)))
+
+
+def _restore_accounts(state: AuthState, change: RestoreAccounts) -> AuthState:
+    roles = {role.name: role for role in state.roles}
+    for role in change.roles:
+        _check_new_name("role", role.name, exists=False)
+        if role.name != ADMIN_ROLE:
+            roles[role.name] = _build_role(role.name, role.grants)
+    users = {user.name: user for user in state.users}
+    for user in change.users:
+        _check_new_name("user", user.name, exists=False)
+        _check_password_hash(user)
+        # Logins and tokens stay valid only if the password does not change.
+        old = users.get(user.name)
+        is_same = old is not None and old.password_hash == user.password_hash
+        version = old.credentials_version if old and is_same else state.version
+        users[user.name] = User(user.name, _sorted_names(user.roles), user.password_hash, version)
+        _check_user(users[user.name], roles)
+    return replace(
+        state,
+        users=tuple(users[name] for name in sorted(users)),
+        roles=tuple(roles[name] for name in sorted(roles)),
+    )
+
+
+def _check_password_hash(user: User) -> None:
+    """Reject a hash that no node can have computed, because verifying it could exhaust a node."""
+    memory_kib_max = limits.security.PASSWORD_MEMORY_KIB_MAX
+    iterations_max = limits.security.PASSWORD_ITERATIONS_MAX
+    found = _PASSWORD_HASH.fullmatch(user.password_hash)
+    is_valid = found and int(found[1]) <= memory_kib_max and int(found[2]) <= iterations_max
+    if user.password_hash and not is_valid:
+        raise _RejectedError(
+            f"the password hash of user {user.name!r} must be an argon2id hash with one lane, at"
+            f" most {memory_kib_max} KiB of memory and at most {iterations_max} iterations"
+        )
 
 
 def _change_user(state: AuthState, user: User | None, change: _UserChange) -> User | None:

@@ -48,6 +48,8 @@ from dynakv.core.statemachine.commands import (
     Put,
     RaftCommand,
     Read,
+    Restore,
+    SessionExpired,
     Skipped,
     Watch,
     if_unchanged,
@@ -105,6 +107,8 @@ def apply(
     first_time = max(time + 1, command.time)
     last_time = first_time + len(command.operations) - 1
     now_ms = wall_ms_of(first_time)
+    if _is_restore(command):
+        return _apply_restore(command, last_time, session)
     if not command.client:
         writes, results = _execute(command, first_time, rows)
         return CommandOutcome(last_time, writes, results, None)
@@ -122,11 +126,42 @@ def apply(
 
 def reads_rows(command: RaftCommand) -> bool:
     """Return True if `apply` needs the current rows of the command's keys."""
+    if _is_restore(command):
+        return False
     if command.return_previous or not all(map(is_blind_write, command.operations)):
         return True
     puts = cast("tuple[Put, ...]", command.operations)
     # An oversized batch must take the normal path, where `_BatchResults` rejects it.
     return sum([len(put.value) for put in puts]) > limits.api.REQUEST_BYTES_MAX
+
+
+def _is_restore(command: RaftCommand) -> bool:
+    operations = command.operations
+    return bool(operations) and all(type(operation) is Restore for operation in operations)
+
+
+def _apply_restore(
+    command: RaftCommand, time: int, session: ClientSession | None
+) -> CommandOutcome:
+    """Apply a command of `Restore` operations, unless it is a duplicate.
+
+    Each such command has its own client ID, so its session only records that it was applied.
+    """
+    operations, now_ms = cast("tuple[Restore, ...]", command.operations), wall_ms_of(time)
+    results = (Applied(True, time, command.writer),) * len(operations)
+    used_ms = max(now_ms, command.issued_ms)
+    if session is not None and not is_session_expired(session, time):
+        renewed = replace(session, used_ms=max(session.used_ms, used_ms))
+        return CommandOutcome(time, {}, results, renewed)
+    if now_ms - command.issued_ms > limits.raft.REQUEST_WINDOW_MS:
+        return CommandOutcome(time, {}, (SessionExpired(),) * len(operations), None)
+    writes: dict[bytes, Record | None] = {
+        op.key: make_record(op.key, op.value, op.expires_ms, op.time, op.writer)
+        for op in operations
+        if not 0 < op.expires_ms <= now_ms
+    }
+    session = ClientSession(command.sequence + 1, used_ms, ()) if command.client else None
+    return CommandOutcome(time, writes, results, session)
 
 
 def _execute(
@@ -243,19 +278,32 @@ def _execute_operation(
             if not _condition_holds(operation.condition, old, marker):
                 return ConditionFailed(old), row
             result, new = _put_delete_or_read(operation, old, now_ms, time, writer)
-        case Append():
-            result, new = _append(operation, old, time, writer)
-        case Overwrite():
-            result, new = _overwrite(operation, old, time, writer)
-        case Increment():
-            result, new = _increment(operation, old, time, writer)
+        case Append() | Overwrite() | Increment():
+            result, new = _modify_value(operation, old, time, writer)
         case Expire():
             result, new = _expire(operation, old, now_ms, time, writer)
         case Watch():
             return _watch(operation, old, marker, time, writer)
+        case Restore():
+            result, new = (
+                InvalidOperation("a command cannot mix a restore with other operations"),
+                row,
+            )
     if marker is not None and not (isinstance(result, Applied) and result.took_effect):
         return result, marker
     return result, new
+
+
+def _modify_value(
+    operation: Append | Overwrite | Increment, old: Record | None, time: int, writer: int
+) -> _OperationOutcome:
+    match operation:
+        case Append():
+            return _append(operation, old, time, writer)
+        case Overwrite():
+            return _overwrite(operation, old, time, writer)
+        case Increment():
+            return _increment(operation, old, time, writer)
 
 
 def _put_delete_or_read(

@@ -167,7 +167,20 @@ class Watch(Struct, frozen=True, tag=7, array_like=True):
     key: bytes
 
 
-Operation = Put | Delete | Append | Overwrite | Increment | Expire | Read | Watch
+class Restore(Struct, frozen=True, tag=8, array_like=True):
+    """An operation that stores a record from a backup with its original stamp and expiry.
+
+    A command has either only such operations or none, and its time is not below their stamps.
+    """
+
+    key: bytes
+    value: bytes
+    expires_ms: Ms  # Unix time in milliseconds, or 0 for no expiry
+    time: Time
+    writer: Uint64
+
+
+Operation = Put | Delete | Append | Overwrite | Increment | Expire | Read | Watch | Restore
 
 
 def blind_delete(key: bytes) -> Put:

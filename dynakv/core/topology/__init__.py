@@ -4,7 +4,7 @@ Start with `layout.py`, which defines members, keyspaces and the replicas of eac
 other modules compute new layouts:
 
 * `changes.py` validates and applies an operator's request; `keyspace_changes.py` handles the
-  requests about keyspaces.
+  requests about keyspaces, and `restore.py` those that restore a keyspace from a backup.
 * `planner.py` computes the final layout after members join, leave or change, using the consistent
   hashing in `ring.py` and the load targets in `shares.py`.
 * `transition.py` moves each shard group towards that layout, one replica at a time.

@@ -36,6 +36,12 @@ from dynakv.core.topology.layout import (
     majority,
 )
 from dynakv.core.topology.planner import PlanRejected, plan_ring_change
+from dynakv.core.topology.restore import (
+    BeginRestore,
+    RestoreChange,
+    apply_restore_change,
+    implied_keyspace_change,
+)
 from dynakv.errors import ErrorKind, Failure
 
 Staged = tuple[MemberChange, ...]
@@ -73,11 +79,14 @@ class RecordBackup(Struct, frozen=True, gc=False):
 
 
 RingRequest = ChangeRing | RevertRing
-LayoutChange = KeyspaceChange | RingRequest | AuthChange | RecordBackup
+LayoutChange = KeyspaceChange | RestoreChange | RingRequest | AuthChange | RecordBackup
 
 
 def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | None:
     """Return a failure if a change is invalid for this cluster, or None."""
+    if isinstance(change, RestoreChange):
+        restored = apply_restore_change(layout, change, KeyspaceId(0))
+        return restored if isinstance(restored, Failure) else None
     if not isinstance(change, KeyspaceChange):
         result = _apply_request(layout, change)
         return result if isinstance(result, Failure) else None
@@ -97,7 +106,10 @@ def apply_layout_change(layout: Layout, change: LayoutChange, keyspace_id: Keysp
     """
     if isinstance(change, KeyspaceChange):
         return keyspace_changes.apply_keyspace_change(layout, change, keyspace_id)
-    result = _apply_request(layout, change)
+    if isinstance(change, RestoreChange):
+        result = apply_restore_change(layout, change, keyspace_id)
+    else:
+        result = _apply_request(layout, change)
     assert isinstance(result, Layout)
     return result
 
@@ -229,9 +241,10 @@ def check_replicas_available(
     unavailable node may come back with an empty disk, and must then recover from the other
     replicas. Returns None for other kinds of change.
     """
-    if not isinstance(change, CreateKeyspace):
+    create = implied_keyspace_change(layout, change) if isinstance(change, BeginRestore) else change
+    if not isinstance(create, CreateKeyspace):
         return None
-    keyspace = layout.keyspace(change.settings.name)
+    keyspace = layout.keyspace(create.settings.name)
     assert keyspace is not None
     missing: dict[NodeId, None] = {}
     for replicas in keyspace.placement:
@@ -257,9 +270,10 @@ def may_still_be_served(
     operator declares them permanently lost, so the result is then False. It is also False for other
     kinds of change.
     """
-    if not isinstance(change, DropKeyspace) or change.force:
+    drop = implied_keyspace_change(layout, change) if isinstance(change, RestoreChange) else change
+    if not isinstance(drop, DropKeyspace) or drop.force:
         return False
-    keyspace = layout.keyspace(change.keyspace)
+    keyspace = layout.keyspace(drop.keyspace)
     return keyspace is not None and any(
         sum(node in unavailable for node in replicas)
         >= _replicas_needed_to_serve(keyspace, len(replicas))
@@ -286,6 +300,8 @@ def describe_subject(change: LayoutChange) -> str:
         return "the ring"
     if isinstance(change, RecordBackup):
         return "the record of the last backup"
+    if isinstance(change, RestoreChange):
+        return "the keyspace to be restored"
     return f"keyspace {keyspace_changes.name_of(change)!r}"
 
 

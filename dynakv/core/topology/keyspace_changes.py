@@ -168,6 +168,17 @@ def _alter_settings(settings: KeyspaceSettings, change: AlterKeyspace) -> Keyspa
 
 
 def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | None:
+    if (failure := check_settings(settings)) is not None:
+        return failure
+    if layout.keyspace(settings.name) is not None:
+        return _precondition(f"keyspace {settings.name!r} already exists")
+    return check_keyspace_count(layout) or _check_redis_db_free(
+        layout, settings.name, settings.redis_db
+    )
+
+
+def check_settings(settings: KeyspaceSettings) -> Failure | None:
+    """Return a failure if no cluster could have a keyspace with these settings, or None."""
     reason = (
         check_keyspace_name(settings.name)
         or _check_range("replicas", settings.replicas, 1, limits.topology.REPLICAS_MAX)
@@ -184,15 +195,18 @@ def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | No
             f"mode is {settings.mode.value!r}: {unsupported} are not implemented yet; the "
             f"supported modes are {supported}"
         )
-    if layout.keyspace(settings.name) is not None:
-        return _precondition(f"keyspace {settings.name!r} already exists")
+    return None
+
+
+def check_keyspace_count(layout: Layout) -> Failure | None:
+    """Return a failure if the cluster cannot have another keyspace, or None."""
     count = len(layout.keyspaces)
     if count >= limits.topology.KEYSPACES_MAX:
         return _precondition(
             f"the cluster already has {count} keyspaces, and at most "
             f"{limits.topology.KEYSPACES_MAX} are allowed"
         )
-    return _check_redis_db_free(layout, settings.name, settings.redis_db)
+    return None
 
 
 def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
@@ -211,6 +225,8 @@ def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
         )
     keyspace = layout.keyspace(change.keyspace)
     assert keyspace is not None
+    if keyspace.staging is not None:
+        return _precondition(f"keyspace {change.keyspace!r} is being restored. Alter it later.")
     reason = _check_defaults(ttl_ms or 0, number) or _check_level(keyspace.settings.mode, level)
     return (
         _invalid(reason)

@@ -163,6 +163,14 @@ class ReplicaTransition(Struct, frozen=True, array_like=True):
     previous_read_quorum: int  # the read quorum of the previous replicas
 
 
+class Staging(Struct, frozen=True):
+    """The state of a keyspace that is being restored (`core/topology/restore.py`)."""
+
+    settings: KeyspaceSettings  # The settings that it will have, including its final name.
+    source: str  # Identifies the backup.
+    checkpoint: int = 0  # The progress of the restore, in a unit that its caller chooses.
+
+
 class Keyspace(Struct, frozen=True):
     """A keyspace with its quorum sizes and the replicas of each of its shard groups.
 
@@ -188,6 +196,7 @@ class Keyspace(Struct, frozen=True):
     # Keyspaces are numbered from 1 in the order of their creation, and `Layout.dropped` refers to
     # these numbers. The meta group has number 0.
     number: int = 0
+    staging: Staging | None = None  # If set, the keyspace serves no client.
 
 
 class Destination(Struct, frozen=True, array_like=True):

@@ -12,7 +12,15 @@ from msgspec import DecodeError
 
 from dynakv import limits
 from dynakv.core.address import parse_address
-from dynakv.core.topology.layout import Keyspace, Layout, Member, Mode, NodeId, decode
+from dynakv.core.topology.layout import (
+    STAGING_PREFIX,
+    Keyspace,
+    Layout,
+    Member,
+    Mode,
+    NodeId,
+    decode,
+)
 
 
 def decode_verified(raw: bytes) -> Layout:
@@ -68,6 +76,8 @@ def _check_keyspaces(layout: Layout, current: Layout) -> str | None:
     for keyspace in layout.all_keyspaces:
         if not (_has_valid_numbers(keyspace, layout.epoch) and _is_placed_on(keyspace, node_ids)):
             return f"keyspace {keyspace.settings.name!r} has invalid settings or replicas"
+        if (keyspace.staging is not None) != keyspace.settings.name.startswith(STAGING_PREFIX):
+            return f"the name of keyspace {keyspace.settings.name!r} contradicts its restore state"
     for old in current.all_keyspaces:
         if _fixed_settings(by_id.get(old.keyspace_id, old)) != _fixed_settings(old):
             return (

@@ -10,6 +10,7 @@ The gRPC, Redis and HTTP APIs all translate their requests into these messages.
     ExportRequest     -> ExportResponse
     ExecuteRequest    -> ExecuteResponse   (Raft keyspaces only)
     ReplicateRequest  -> PutResponse       (leaderless keyspaces only)
+    RestoreRequest    -> RestoreResponse   (staging keyspaces only)
     LayoutChange      -> ChangeResponse    (defined in `core/topology/changes.py`)
 
 A request consists of entries, usually one per key, and is answered by one or more responses. The
@@ -206,6 +207,15 @@ class ReplicateRequest(Struct, frozen=True, gc=False):
     timeout_ms: int = 0
 
 
+class RestoreRequest(Struct, frozen=True, gc=False):
+    """A request to write live records from a backup into a staging keyspace."""
+
+    keyspace: str  # Used only in metrics and logs.
+    keyspace_id: int
+    records: list[Record]
+    timeout_ms: int = 0
+
+
 DataRequest = (
     PutRequest
     | GetRequest
@@ -215,6 +225,7 @@ DataRequest = (
     | ExportRequest
     | ExecuteRequest
     | ReplicateRequest
+    | RestoreRequest
 )
 ClientRequest = DataRequest | LayoutChange
 
@@ -227,6 +238,8 @@ def count_entries(request: ClientRequest) -> int:
     match request:
         case PutRequest() | GetRequest() | ExpireRequest():
             return max(len(request.keys), 1)
+        case RestoreRequest():
+            return max(len(request.records), 1)
         case ExecuteRequest():
             return max(len(request.batches), 1)
         case _:
@@ -310,6 +323,12 @@ class ExecuteResponse(Struct, frozen=True, gc=False):
     leader: str = ""
 
 
+class RestoreResponse(Struct, frozen=True, gc=False):
+    """The confirmation that some records of a `RestoreRequest` are durable on enough replicas."""
+
+    entries: list[int]
+
+
 class ChangeResponse(Struct, frozen=True, gc=False):
     """The confirmation that all reachable nodes have applied a change of members or keyspaces."""
 
@@ -338,6 +357,7 @@ ClientResponse = (
     | CountResponse
     | ExportResponse
     | ExecuteResponse
+    | RestoreResponse
     | ChangeResponse
     | ErrorResponse
 )

@@ -106,6 +106,7 @@ class TombstoneGC:
         coordinated = [
             (placement.keyspace_id, group)
             for placement in ctx.topology.by_id.values()
+            if placement.keyspace.staging is None  # A GC fence would reject restored records.
             for group, replicas in enumerate(placement.replicas)
             if replicas[0] == ctx.node_id  # Replicas are sorted by node ID.
         ]

@@ -41,6 +41,8 @@ class UnderReplicationAlarm:
         should have spread it to all replicas long ago.
         """
         ctx = self._ctx
+        if diff.placement.keyspace.staging is not None:
+            return  # A restore is still writing old versions.
         cutoff = make_timestamp(max(0, ctx.clock.wall_now_ms() - ctx.config.downtime_ms_max))
         old: list[Record] = []
         for newer, older in ((diff.local, diff.remote), (diff.remote, diff.local)):

@@ -52,6 +52,7 @@ from dynakv.node.messages.client import (
     ListResponse,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
 )
 
 # The inclusive start and the exclusive end of a range of keys. An end of None is unbounded.
@@ -97,7 +98,7 @@ def authorize_request(rights: Rights, request: ClientRequest, layout: Layout) ->
             failure = rights.check(Permission.READ, request.keyspace)
         case ExportRequest():
             failure = rights.check(Permission.ADMIN)
-        case ReplicateRequest():  # It bypasses the quorum and accepts old timestamps.
+        case ReplicateRequest() | RestoreRequest():  # They accept old timestamps.
             failure = rights.check(Permission.ADMIN)
         case _:
             failure = _check_change(rights, request)

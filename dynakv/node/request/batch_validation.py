@@ -18,6 +18,7 @@ from dynakv.core.statemachine.commands import (
     Overwrite,
     Put,
     Read,
+    Restore,
 )
 from dynakv.node.messages.client import ExecuteRequest
 from dynakv.node.state.config import NodeConfig
@@ -75,7 +76,7 @@ def _expected_value(operation: Operation) -> bytes:
 
 def _written_value(operation: Operation) -> bytes:
     match operation:
-        case Put():
+        case Put() | Restore():
             return operation.value
         case Append():
             return operation.suffix
@@ -124,6 +125,8 @@ def _check_single_group(placement: Placement, keys: list[bytes]) -> str | None:
 
 
 def _check_operation(operation: Operation, value_bytes_max: int) -> str | None:
+    if isinstance(operation, Restore):
+        return "only a restore of a backup may choose the stamps in a Raft keyspace"
     length = len(operation.key)
     if not 1 <= length <= limits.api.KEY_BYTES_MAX:
         return f"key has {length} bytes: 1 to {limits.api.KEY_BYTES_MAX} are allowed"

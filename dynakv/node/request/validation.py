@@ -6,8 +6,10 @@ and the limit.
 
 from dynakv import limits
 from dynakv.core.hlc import COUNTER_BITS, make_timestamp, wall_ms_of
+from dynakv.core.record import Record
 from dynakv.core.topology.failures import retryable_if_outdated, unknown_keyspace
 from dynakv.core.topology.layout import HOW_TO_GET_RAFT, Mode, NodeId
+from dynakv.core.topology.restore import no_such_restore
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
@@ -20,6 +22,7 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
 )
 from dynakv.node.request.batch_validation import check_batches
 from dynakv.node.request.timestamps import check_clock
@@ -36,6 +39,8 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
 
     The kind of the failure says whether the request is invalid or may be retried later.
     """
+    if isinstance(request, RestoreRequest):
+        return _validate_restore(ctx, request)
     placement = ctx.topology.by_name.get(request.keyspace)
     if placement is None:
         return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
@@ -63,18 +68,42 @@ def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
                 or _check_keys(request.keys)
                 or _check_replica_count("w", request.w, placement)
             )
-            reason = reason or _check_expiries(request)
-            if reason is None and isinstance(request, PutRequest):
-                reason = _check_values(ctx.config, request) or _check_stamps(ctx, request)
+            reason = reason or _check_written_data(ctx, request)
         case ReplicateRequest():
             reason = reason or _check_record(ctx, request)
     return None if reason is None else _invalid(reason)
 
 
+def _validate_restore(ctx: Context, request: RestoreRequest) -> Failure | None:
+    placement = ctx.topology.by_id.get(request.keyspace_id)
+    if placement is None or placement.keyspace.staging is None:
+        failure = no_such_restore(request.keyspace_id)
+        return retryable_if_outdated(failure, is_outdated=ctx.may_have_old_layout())
+    reason = check_timeout(request.timeout_ms) or _check_restored_records(request.records)
+    return _check_node_state(ctx, request) if reason is None else _invalid(reason)
+
+
+def _check_restored_records(records: list[Record]) -> str | None:
+    """Check records against the hard limits, because their cluster may have had other settings."""
+    if (reason := _check_keys([record.key for record in records])) is not None:
+        return reason
+    sizes = [len(record.value or b"") for record in records]
+    for name, found, limit in (
+        ("the size of a value in bytes", max(sizes), limits.api.VALUE_BYTES_HARD_MAX),
+        ("the size of all values in bytes", sum(sizes), limits.api.REQUEST_BYTES_MAX),
+        ("expires_at_ms", max(record.expiry_ms for record in records), limits.api.EXPIRY_MS_MAX),
+    ):
+        if found > limit:
+            return f"{name} is {found}: at most {limit} is allowed"
+    return None if all(r.value_time for r in records) else "stamp_time is 0: it must be at least 1"
+
+
 def _check_node_state(ctx: Context, request: DataRequest) -> Failure | None:
     """Return a retryable failure if this node is in no state to judge or serve a write."""
     failure = None
-    if ctx.topology.restored and isinstance(request, PutRequest | ExpireRequest | ReplicateRequest):
+    if ctx.topology.restored and isinstance(
+        request, PutRequest | ExpireRequest | ReplicateRequest | RestoreRequest
+    ):
         failure = check_restored_without_peers(ctx.topology, ctx.peers, ctx.node_id)
     if isinstance(request, PutRequest) and request.times is not None:
         # A node with a wrong clock would report a correct stamp as the caller's mistake.
@@ -103,6 +132,9 @@ def check_restored_without_peers(
 def _check_mode(request: DataRequest, placement: Placement) -> Failure | None:
     """Return a failure if the request uses an option that the keyspace's mode does not support."""
     name, mode = placement.name, placement.keyspace.settings.mode
+    if placement.keyspace.staging is not None:
+        reason = f"keyspace {name} holds an unfinished restore, so it serves no requests"
+        return Failure(ErrorKind.PRECONDITION, reason)
     if mode is not Mode.RAFT:
         feature = None
         if isinstance(request, ExecuteRequest):
@@ -201,6 +233,13 @@ def _check_export(request: ExportRequest, placement: Placement) -> str | None:
     if size > limits.api.KEY_BYTES_MAX:
         return f"cursor has {size} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
     return None
+
+
+def _check_written_data(ctx: Context, request: PutRequest | ExpireRequest) -> str | None:
+    reason = _check_expiries(request)
+    if reason is None and isinstance(request, PutRequest):
+        return _check_values(ctx.config, request) or _check_stamps(ctx, request)
+    return reason
 
 
 def _check_values(config: NodeConfig, put: PutRequest) -> str | None:

@@ -360,6 +360,8 @@ class LayoutSync:
         entries: dict[str, bytes | None] = {}
         for keyspace in layout.keyspaces:
             keyspace_id = int(keyspace.keyspace_id)
+            if keyspace.staging is not None:
+                continue  # It has never purged a tombstone, and must accept old records.
             known = ctx.topology.by_id.get(keyspace_id)
             for transition in keyspace.transitions:
                 is_replica = ctx.node_id in keyspace.placement[transition.group]

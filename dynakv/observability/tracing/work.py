@@ -27,6 +27,7 @@ from dynakv.node.messages.client import (
     ListRequest,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
 )
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.raft import (
@@ -105,6 +106,8 @@ def describe_request(request: DataRequest) -> tuple[str, Access, list[Subject]]:
             return "expire", _ANY_WRITE | reads, [*request.keys]
         case ExecuteRequest():
             return "execute", _ANY_WRITE, [op.key for batch in request.batches for op in batch]
+        case RestoreRequest():
+            return "restore", _ANY_WRITE, [record.key for record in request.records]
         case ReplicateRequest():
             return "replicate", Access.WRITE, [request.key]
         case ExportRequest():

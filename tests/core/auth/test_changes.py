@@ -17,6 +17,7 @@ from dynakv.core.auth.changes import (
     DropUser,
     InitializeAuth,
     ResetAdmin,
+    RestoreAccounts,
     RotateTokenKey,
     apply_auth_change,
     describe_auth_change,
@@ -204,3 +205,45 @@ def test_any_sequence_of_changes_leaves_an_admin(changes: list[AuthChange]) -> N
         assert ADMIN in [
             g for user in state.users for name in user.roles for g in roles[name].grants
         ]
+
+
+HASH = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHQ$aGFzaGhhc2g"
+
+
+def test_a_restore_overwrites_only_its_own_accounts_and_ends_logins_of_changed_passwords() -> None:
+    before = after(
+        None,
+        FIRST,
+        CreateRole("app", (WRITE,)),
+        CreateUser("same", (), HASH),
+        CreateUser("changed", (), "another-hash"),
+    )
+    users = tuple(User(name, ("app",), HASH, 99) for name in ("same", "changed", "new"))
+    change = RestoreAccounts(users, (Role("app", (READ,)), Role("admin", ())))
+    state = after(before, change, change)
+    assert state.roles == (Role("admin", (ADMIN,)), Role("app", (READ,)))
+    assert state.token_keys == before.token_keys
+    assert state.users == (
+        before.users[0],
+        User("changed", ("app",), HASH, before.version + 1),
+        User("new", ("app",), HASH, before.version + 1),
+        User("same", ("app",), HASH, before.users[2].credentials_version),
+    )
+    assert HASH not in repr(change)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        RestoreAccounts((User("bad name"),), ()),
+        RestoreAccounts((User("bob", ("missing",)),), ()),
+        RestoreAccounts((User("bob", (), "plain text"),), ()),
+        RestoreAccounts((User("bob", (), HASH.replace("m=19456", "m=999999999")),), ()),
+        RestoreAccounts((User("bob", (), HASH.replace("t=2", "t=999")),), ()),
+        RestoreAccounts((User("admin"),), ()),
+        RestoreAccounts((), (Role("bad name"),)),
+        RestoreAccounts((), (Role("app", (Grant(Permission.READ),)),)),
+    ],
+)
+def test_restored_accounts_are_validated_like_new_ones(change: RestoreAccounts) -> None:
+    assert isinstance(apply_auth_change(after(None, FIRST), change, 9), Failure)

@@ -28,6 +28,7 @@ from dynakv.node.messages.client import (
     ListResponse,
     PutRequest,
     ReplicateRequest,
+    RestoreRequest,
 )
 from dynakv.node.request.authorization import Permit, authorize_request
 from dynakv.node.request.count_progress import CountProgress
@@ -60,6 +61,7 @@ def test_a_user_without_grants_may_make_no_request_even_without_keys() -> None:
         ListRequest("a"),
         CountRequest("a"),
         ExportRequest("a", 1, 0),
+        RestoreRequest("a", 1, []),
         ExecuteRequest("a", []),
         ReplicateRequest("a", b"k", b"v", 1),
     ]

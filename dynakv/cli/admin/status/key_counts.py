@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from dynakv.cli.common import formats
 from dynakv.cli.common.connection import AdminConnection
+from dynakv.core.topology.layout import STAGING_PREFIX
 from dynakv.errors import DynaKVError, UsageError
 from dynakv.reports.cluster import ClusterStatus, Health
 from dynakv.v1 import auth_pb2
@@ -48,7 +49,8 @@ async def count_keys(status: ClusterStatus) -> dict[str, KeyCount]:
         async with asyncio.timeout(timeout_ms / 1000), AdminConnection(addresses) as connection:
             readable = await _readable_keyspaces(connection)
             for keyspace in status.keyspaces:
-                if not readable.isdisjoint(("*", keyspace.keyspace)):
+                is_staging = keyspace.keyspace.startswith(STAGING_PREFIX)
+                if not is_staging and not readable.isdisjoint(("*", keyspace.keyspace)):
                     await count(connection, keyspace.keyspace, keyspace.groups)
     return counts
 

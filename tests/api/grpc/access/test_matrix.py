@@ -141,6 +141,9 @@ def cluster_operations() -> Iterator[Operation]:
     yield operation(ADMINS, "ExportGroup", may_fail=True)
     yield operation(ADMINS, "ExportAccounts")._replace(returns_hashes=True)
     yield operation(ADMINS, "RecordBackup", name="backup", started_ms=1)
+    yield operation(ADMINS, "RestoreAccounts")
+    for method in ("BeginRestore", "RestoreRecords", "CheckpointRestore", "FinishRestore"):
+        yield operation(ADMINS, method, may_fail=True)
     for subject in ("User", "Role"):
         for verb in ("Create", "Alter", "Drop"):
             yield operation(ADMINS, verb + subject, may_fail=verb == "Alter", name="new")
