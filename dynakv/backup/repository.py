@@ -237,12 +237,14 @@ async def unlock_backup(
     name = f"backup {manifest.backup_id}"
     if keys is None:
         if manifest.key_id is not None:
-            raise UsageError(f"{name} is encrypted with key {manifest.key_id}; give --key-file")
+            raise UsageError(
+                f"{name} is encrypted with key {manifest.key_id}; give --backup-key-file"
+            )
         return BackupFolder(location, manifest.backup_id, None), manifest
     if manifest.key_id is None:
         raise UsageError(
             f"{name} is not encrypted, so anyone who can write to {location.url} could have made"
-            " it. If you trust it, run the command without --key-file and DYNAKV_BACKUP_KEY_FILE"
+            " it. If you trust it, omit --backup-key-file and unset DYNAKV_BACKUP_KEY_FILE"
         )
     key = next((key for key in keys.keys if key.key_id == manifest.key_id), None)
     if key is None:

@@ -189,7 +189,7 @@ BACKUP_RESUME_MS_MAX: Final = 3_600_000
 
 # The time limit of one request to a node, and the time for which failed requests are repeated. The
 # second covers an election or the restart of a node.
-BACKUP_REQUEST_TIMEOUT_MS: Final = 10_000
+BACKUP_REQUEST_TIMEOUT_MS: Final = 30_000
 BACKUP_RETRY_MS_MAX: Final = 120_000
 BACKUP_RETRY_PAUSE_MS_MAX: Final = 2_000
 

@@ -117,8 +117,8 @@ async def verify(url: str, backup_id: str | None, key_file: Path | None) -> int:
     print(f"backup {manifest.backup_id} is intact: {_summarize(manifest)}", flush=True)
     if manifest.key_id is not None and key_file is None:
         terminal.print_stderr(
-            "note: only the checksums were checked. Add --key-file to check that the backup is"
-            " authentic and that your key decrypts it"
+            "note: only the checksums were checked. Add --backup-key-file to check that the"
+            " backup is authentic and that your key decrypts it"
         )
     return 0
 

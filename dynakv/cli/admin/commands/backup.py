@@ -39,7 +39,7 @@ BackupId = Annotated[
 KeyFile = Annotated[
     Path | None,
     typer.Option(
-        "--key-file",
+        "--backup-key-file",
         metavar="FILE",
         envvar="DYNAKV_BACKUP_KEY_FILE",
         help="The encryption key of the backup, from 'dynakv encryption create-key'.",
@@ -99,8 +99,8 @@ def create(
     """Back up the cluster while it serves requests.
 
     The backup has the settings of the keyspaces, and every write that was acknowledged before it
-    began. With --key-file, it is encrypted and also has the users and roles. If the command is
-    interrupted, run it again within an hour to resume. With --keep-last, the command prunes old
+    began. With --backup-key-file, it is encrypted and also has the users and roles. If the command
+    is interrupted, run it again within an hour to resume. With --keep-last, the command prunes old
     backups after the new one is complete.
 
     Exit codes: 0 the backup is complete; 1 failed; 4 no node answered.
@@ -136,7 +136,7 @@ def list_(*, url: Source, output: OutputOption = Output.TABLE) -> None:
 def verify(*, url: Source, backup_id: BackupId = None, key_file: KeyFile = None) -> None:
     """Read a whole backup and check it, without a cluster.
 
-    Without --key-file, the command checks only the checksums of an encrypted backup.
+    Without --backup-key-file, the command checks only the checksums of an encrypted backup.
 
     Exit codes: 0 intact; 1 damaged, unfinished or unreadable.
     """

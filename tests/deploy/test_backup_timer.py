@@ -1,0 +1,43 @@
+"""Tests of the systemd units that schedule backups."""
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from string import Template
+from typing import Any
+
+import pytest
+import typer
+
+from dynakv.cli.admin.commands.backup import app
+from tests.deploy.files import DEPLOY
+from tests.deploy.test_unit import ANALYZE, needs_systemd
+
+PROGRAM = "/opt/dynakv/bin/dynakv-admin"
+
+
+def test_the_command_accepts_the_example_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    variables = dict(re.findall(r"(?m)^(\w+)=(.*)$", (DEPLOY / "dynakv-backup.env").read_text()))
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    (line,) = re.findall(r"(?m)^ExecStart=(.*)$", (DEPLOY / "dynakv-backup.service").read_text())
+    words = shlex.split(Template(line).substitute(variables))
+    assert words[:3] == [PROGRAM, "backup", "create"]
+    group: Any = typer.main.get_command(app)
+    options = group.commands["create"].make_context("create", words[3:]).params
+    assert (options["url"], options["keep_last"]) == (variables["DYNAKV_BACKUP_URL"], 7)
+    assert str(options["key_file"]) == variables["DYNAKV_BACKUP_KEY_FILE"]
+
+
+@needs_systemd
+def test_systemd_analyze_accepts_the_units(tmp_path: Path) -> None:
+    assert ANALYZE is not None
+    copies = [tmp_path / "dynakv-backup.service", tmp_path / "dynakv-backup.timer"]
+    for copy in copies:
+        copy.write_text((DEPLOY / copy.name).read_text().replace(PROGRAM, sys.executable))
+    command = [ANALYZE, "verify", "--recursive-errors=no", *map(str, copies)]
+    completed = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert completed.returncode == 0, completed.stderr
+    assert "dynakv-backup" not in completed.stderr
