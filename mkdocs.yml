@@ -94,6 +94,7 @@ nav:
           - operations/ring.md
           - operations/upgrades.md
           - operations/backup.md
+          - operations/snapshots.md
       - Observe:
           - operations/status.md
           - operations/doctor.md
