@@ -246,7 +246,7 @@ class LayoutSync:
             "layout_conflict",
             peer=peer,
             reason=f"the peer's layout was created by nodes that had lost layout {self.epoch}",
-            what_to_do="one of the two sets of nodes must be reset; see docs/operations/snapshots.md",
+            what_to_do="reset one of the two sets of nodes; see docs/operations/snapshots.md",
         )
 
     # --- applying layouts --------------------------------------------------------------------
