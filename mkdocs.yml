@@ -72,10 +72,12 @@ nav:
       - Overview: index.md
       - getting-started/tutorial.md
   - Concepts:
+      - concepts/overview.md
       - concepts/guarantees.md
       - concepts/raft.md
       - concepts/performance.md
       - concepts/threat-model.md
+      - concepts/comparison.md
   - How-to guides:
       - how-to/clients.md
       - how-to/redis.md
@@ -86,6 +88,7 @@ nav:
       - how-to/load.md
   - Operations:
       - Deploy:
+          - operations/checklist.md
           - operations/capacity.md
           - operations/systemd.md
           - operations/docker.md
@@ -102,7 +105,9 @@ nav:
           - operations/dashboard.md
           - operations/tracing.md
       - Fix:
+          - operations/troubleshooting.md
           - operations/runbook.md
+          - operations/replace-node.md
           - operations/recovery.md
       - Secure:
           - operations/security.md
