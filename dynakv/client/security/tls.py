@@ -5,6 +5,7 @@ this module repeats both steps with Python's `ssl` module.
 """
 
 import asyncio
+import contextlib
 import os
 import ssl
 from typing import Final
@@ -18,6 +19,7 @@ from dynakv.errors import UsageError
 
 PEM_BYTES_MAX: Final = 4 << 20  # The largest file of certificates or keys.
 DIAGNOSIS_TIMEOUT_MS: Final = 1_000
+_CLOSE_TIMEOUT_MS: Final = 100
 
 # The client's connection preface of HTTP/2 and an empty SETTINGS frame (RFC 9113, section 3.4).
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
@@ -103,6 +105,10 @@ async def diagnose(endpoint: str, credentials: Credentials) -> str:
             finally:
                 writer.transport.abort()
                 transport.abort()
+                # asyncio logs the error of a failed handshake with a traceback unless it is read.
+                # If the handshake was interrupted, the stream never reports that it is closed.
+                with contextlib.suppress(OSError):
+                    await asyncio.wait_for(writer.wait_closed(), _CLOSE_TIMEOUT_MS / 1000)
     except (OSError, UsageError):
         return ""
 

@@ -1,6 +1,7 @@
 """Tests of a client's TLS and logins, against a gRPC server that imitates a node."""
 
 import asyncio
+import gc
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -111,6 +112,18 @@ async def test_tls_mistakes_are_explained(certificates: Certificates, tmp_path: 
         assert "that the certificate lists" in await explain(node, trusting)
     async with serve(certificates, days=-1) as node:
         assert "has expired" in await explain(node, trusting)
+
+
+@async_test_with_timeout(60)
+async def test_a_rejected_certificate_logs_no_traceback(
+    certificates: Certificates, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    # This finalizer hides an unread error, but only if it runs before that of the error's future.
+    monkeypatch.delattr(asyncio.StreamReaderProtocol, "__del__", raising=False)
+    async with serve(certificates) as node:
+        assert "was rejected" in await tls.diagnose(node.address, Credentials(tls=True))
+    gc.collect()
+    assert "SSLCertVerificationError" not in caplog.text
 
 
 @async_test_with_timeout(60)
