@@ -27,6 +27,8 @@ extra_css:
   - stylesheets/tables.css
 
 exclude_docs: |
+  *.mmd
+  mermaid.json
   /hooks/
   __pycache__/
 
@@ -65,6 +67,7 @@ plugins:
 
 hooks:
   - docs/hooks/generate_reference.py
+  - docs/hooks/commonmark_lists.py
   - docs/hooks/repository_links.py
 
 nav:

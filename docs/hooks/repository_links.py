@@ -2,7 +2,8 @@
 
 Pages use ordinary relative links such as `../../deploy/dynakv.toml`, which work in a clone. The
 hook copies each linked file into the site and rewrites the link, so that the site is complete
-without the repository. A link to a missing file still fails the strict build.
+without the repository. A link to a missing file still fails the strict build. A link whose
+text is the file name of a page gets the title of that page instead.
 """
 
 import posixpath
@@ -22,6 +23,8 @@ PAGES = {
 }
 SOURCES = {page: source for source, page in PAGES.items()}
 RELATIVE_LINK = re.compile(r"(?<=\]\()(?![a-z]+:)[^)#\s]+")
+LINK_BY_FILE_NAME = re.compile(r"\[[\w/-]+\.md\](?=\((?P<link>[^)#\s]+))")
+TITLE = re.compile(r"^# (.+)", re.MULTILINE)
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -50,7 +53,12 @@ def on_page_markdown(markdown: str, page: Page, files: Files, **_: object) -> st
             return link[0]
         return posixpath.relpath(target, posixpath.dirname(page.file.src_uri) or ".")
 
-    return RELATIVE_LINK.sub(rewrite, markdown)
+    def use_title(link: re.Match[str]) -> str:
+        target = files.get_file_from_path(_site_path(_repository_path(page.file, link["link"])))
+        title = target and TITLE.search(target.content_string)
+        return f"[{title[1]}]" if title else link[0]
+
+    return RELATIVE_LINK.sub(rewrite, LINK_BY_FILE_NAME.sub(use_title, markdown))
 
 
 def _repository_path(page: File, link: str) -> str:

@@ -1,9 +1,11 @@
 """Rules for the pages of the documentation site. `.ci/run` builds the site in strict mode."""
 
 import re
+import runpy
 from pathlib import Path
 
 import pytest
+from markdown_it import MarkdownIt
 
 from tests.docs.pages import ROOT, parse_blocks
 from tests.docs.test_tutorial import free_base, reader
@@ -37,6 +39,19 @@ def test_no_page_loads_anything_from_another_host() -> None:
     # The theme would fetch the program that draws Mermaid diagrams from a CDN.
     remote = re.compile(r"```mermaid|!\[[^\]]*\]\(https?:|<(?:script|img|iframe)\b")
     assert not [name_of(page) for page in PAGES if remote.search(page.read_text())]
+
+
+@pytest.mark.slow
+def test_the_site_shows_the_same_lists_and_code_blocks_as_commonmark() -> None:
+    markdown = pytest.importorskip("markdown", reason="the extra `docs` is not installed")
+    convert_lists = runpy.run_path(str(DOCS / "hooks/commonmark_lists.py"))["on_page_markdown"]
+    extensions = ["tables", "pymdownx.superfences"]
+    for page in [*PAGES, *ROOT.glob("*.md")]:
+        text = page.read_text()
+        expected = MarkdownIt().enable("table").render(text)
+        shown = markdown.markdown(convert_lists(text), extensions=extensions)
+        for tag in ("<li>", "<pre", "<tr>"):
+            assert shown.count(tag) == expected.count(tag), f"{page.name}: {tag}"
 
 
 def test_the_troubleshooting_page_quotes_messages_that_exist() -> None:
