@@ -4,6 +4,7 @@ The unit of work is a shard group, which enters the manifest only when all of it
 A resumed backup keeps its start time, so it still has every write acknowledged before that time.
 """
 
+import asyncio
 from collections.abc import Sequence
 
 import msgspec
@@ -29,7 +30,13 @@ from dynakv.backup.repository import (
 from dynakv.client.keyspaces import KeyspaceInfo, decode_keyspace_list
 from dynakv.core.topology.failures import unknown_keyspace
 from dynakv.core.topology.layout import STAGING_PREFIX
-from dynakv.errors import BackupError, RefusedError
+from dynakv.errors import (
+    AuthenticationError,
+    BackupError,
+    PermissionDeniedError,
+    RefusedError,
+    UsageError,
+)
 from dynakv.reports.text import format_size, format_time
 from dynakv.security.encryption import EncryptionKey
 from dynakv.v1 import backup_pb2, keyspaces_pb2
@@ -56,8 +63,8 @@ async def create_backup(
         resume: Continue the newest backup if it is unfinished, recent and of the same keyspaces.
 
     Raises:
-        UsageError: A keyspace does not exist, or was dropped during the backup.
-        RefusedError: The cluster was unavailable for too long.
+        UsageError: A keyspace does not exist.
+        RefusedError: The cluster was unavailable for too long, or a keyspace was dropped.
         BackupError: The location failed.
     """
     started_ms = wall_ms()
@@ -77,7 +84,13 @@ async def create_backup(
             f"resuming backup {manifest.backup_id}, which started at"
             f" {format_time(manifest.started_ms)}"
         )
-    await _Export(job, BackupFolder(location, manifest.backup_id, key), manifest).run()
+    try:
+        await _Export(job, BackupFolder(location, manifest.backup_id, key), manifest).run()
+    except (AuthenticationError, PermissionDeniedError):
+        raise
+    except UsageError as error:
+        # The command was valid, but a keyspace may have been dropped. A scheduler should retry.
+        raise RefusedError(f"the backup failed: {error}\nRun the command again") from None
     request = backup_pb2.RecordBackupRequest(
         name=manifest.backup_id, started_ms=manifest.started_ms
     )
@@ -90,19 +103,29 @@ async def create_backup(
 
 
 async def fetch_keyspaces(job: Job) -> Sequence[KeyspaceInfo]:
-    """Return the keyspaces in the newest layout that the job finds, except unfinished restores."""
-    listings = [
-        decode_keyspace_list(
-            await job.call("ListKeyspaces", keyspaces_pb2.ListKeyspacesRequest(), worker)
-        )
-        for worker in range(len(job.connections))
-    ]
-    newest = max(listings, key=lambda listing: listing.epoch)
-    if any(listing.newest_epoch > newest.epoch for listing in listings):
-        raise RefusedError(
-            f"node {newest.answered_by} does not have the newest list of keyspaces yet. Try again"
-        )
-    return [k for k in newest.keyspaces if not k.name.startswith(STAGING_PREFIX)]
+    """Return the keyspaces, except those of unfinished restores.
+
+    Every worker's node is asked, because a node with an outdated layout may lack a new keyspace.
+
+    Raises:
+        RefusedError: The nodes know of a newer layout, but did not receive it in time.
+    """
+    deadline_ms = wall_ms() + limits.storage.BACKUP_RETRY_MS_MAX
+    request = keyspaces_pb2.ListKeyspacesRequest()
+    while True:
+        listings = [
+            decode_keyspace_list(await job.call("ListKeyspaces", request, worker))
+            for worker in range(len(job.connections))
+        ]
+        newest = max(listings, key=lambda listing: listing.epoch)
+        if all(listing.newest_epoch <= newest.epoch for listing in listings):
+            return [k for k in newest.keyspaces if not k.name.startswith(STAGING_PREFIX)]
+        if wall_ms() >= deadline_ms:
+            raise RefusedError(
+                f"node {newest.answered_by} does not have the newest list of keyspaces. Check"
+                " 'dynakv-admin status'"
+            )
+        await asyncio.sleep(limits.storage.BACKUP_RETRY_PAUSE_MS_MAX / 1000)
 
 
 async def _select_keyspaces(job: Job, selection: Sequence[str]) -> list[KeyspaceSettings]:

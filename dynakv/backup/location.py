@@ -1,17 +1,21 @@
 """The place where backups are stored: a directory, or a prefix in an S3 bucket.
 
 A location has one folder for each backup. Writing a file is atomic and durable.
+
+This module calls the blocking functions of `obstore` in threads. Its asynchronous functions finish
+on threads of their own, which can abort the process if the interpreter is exiting at that moment.
 """
 
 import asyncio
 import contextlib
 import os
+import re
 import secrets
 import shutil
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from obstore.exceptions import BaseError
@@ -21,6 +25,10 @@ from dynakv import limits
 from dynakv.errors import BackupError, UsageError
 from dynakv.security import durable_files
 
+# `obstore` panics on a bucket or an endpoint that is not valid in a URL.
+_BUCKET: Final = re.compile(r"[A-Za-z0-9._-]+")
+_ENDPOINT: Final = re.compile(r"https?://([\w.-]+|\[[0-9A-Fa-f:]+\])(:\d+)?(/[\w./-]*)?", re.ASCII)
+_S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>\s*<Message>(.*?)\.?</Message>")
 _S3_ADVICE: Final = (
     ". Check the bucket's name and the variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY,"
     " AWS_REGION and AWS_ENDPOINT_URL. An http:// endpoint also needs AWS_ALLOW_HTTP=true"
@@ -46,12 +54,13 @@ class Location:
     async def folders(self) -> list[str]:
         """Return the names of the top-level folders, sorted."""
         with self._reporting("list the backups"):
-            return sorted((await self._store.list_with_delimiter_async())["common_prefixes"])
+            listing = await asyncio.to_thread(self._list, None)
+        return sorted(listing["common_prefixes"])
 
     async def files(self, folder: str) -> dict[str, FileInfo]:
         """Return the files in a folder by name."""
         with self._reporting(f"list {folder}"):
-            listing = await self._store.list_with_delimiter_async(folder)
+            listing = await asyncio.to_thread(self._list, folder)
         return {
             file["path"].rpartition("/")[2]: FileInfo(
                 file["size"], round(file["last_modified"].timestamp() * 1000)
@@ -62,31 +71,34 @@ class Location:
     async def read(self, path: str, size_bytes_max: int) -> bytes | None:
         """Return a file's content, or None if it does not exist. A larger file is an error."""
         with self._reporting(f"read {path}"), contextlib.suppress(FileNotFoundError):
-            result = await self._store.get_async(path)
+            result = await asyncio.to_thread(self._store.get, path)
             if (size_bytes := result.meta["size"]) > size_bytes_max:
                 raise BackupError(
                     f"{path} is damaged: it has {size_bytes:,} bytes, but may have at most"
                     f" {size_bytes_max:,}"
                 )
-            return bytes(await result.bytes_async())
+            return bytes(await asyncio.to_thread(result.bytes))
         return None
 
     async def write(self, path: str, content: bytes) -> None:
         """Create or replace a file."""
         with self._reporting(f"write {path}"):
             # A multipart upload would leave invisible parts behind if the command were killed.
-            await self._store.put_async(path, content, use_multipart=False)
+            await asyncio.to_thread(self._store.put, path, content, use_multipart=False)
 
     async def delete(self, path: str) -> None:
         """Delete a file if it exists."""
         with self._reporting(f"delete {path}"), contextlib.suppress(FileNotFoundError):
-            await self._store.delete_async(path)
+            await asyncio.to_thread(self._store.delete, path)
 
     async def delete_folder(self, folder: str) -> None:
         """Delete a folder and its files."""
         paths = [f"{folder}/{name}" for name in await self.files(folder)]
         with self._reporting(f"delete {folder}"):
-            await self._store.delete_async(paths)
+            await asyncio.to_thread(self._store.delete, paths)
+
+    def _list(self, folder: str | None) -> Any:
+        return self._store.list_with_delimiter(folder)
 
     @contextlib.contextmanager
     def _reporting(self, action: str) -> Iterator[None]:
@@ -94,6 +106,8 @@ class Location:
             yield
         except (BaseError, OSError) as error:
             reason = str(error).partition("\n\nDebug source")[0].replace("\n", " ")
+            if response := _S3_ERROR.search(reason):
+                reason = f"{response[2]} ({response[1]})"
             raise BackupError(f"cannot {action} in {self.url}: {reason}{self._advice}") from None
 
 
@@ -136,7 +150,7 @@ def open_location(url: str, *, create: bool = False) -> Location:
         parts = urlsplit(url)
         if parts.scheme == "file" and not parts.netloc and parts.path:
             return _Directory(Path(unquote(parts.path)), create=create)
-        if parts.scheme == "s3" and parts.netloc and "@" not in parts.netloc:
+        if parts.scheme == "s3" and _BUCKET.fullmatch(parts.netloc):
             return Location(url, _open_bucket(parts.netloc, parts.path.strip("/")))
     except (BaseError, ValueError) as error:
         reason = str(error).partition("\n")[0]
@@ -146,13 +160,18 @@ def open_location(url: str, *, create: bool = False) -> Location:
 
 
 def _open_bucket(bucket: str, prefix: str) -> S3Store:
-    endpoint = os.environ.get("AWS_ENDPOINT_URL", "https://")
-    if not endpoint.startswith(("http://", "https://")):
-        raise UsageError("AWS_ENDPOINT_URL must start with https:// or http://")
+    endpoint = os.environ.get("AWS_ENDPOINT_URL")
+    if endpoint is not None and not _ENDPOINT.fullmatch(endpoint):
+        raise UsageError("AWS_ENDPOINT_URL must be a URL such as https://minio.example:9000")
+    pause_max = timedelta(milliseconds=limits.storage.BACKUP_RETRY_PAUSE_MS_MAX)
     return S3Store(
         bucket,
         prefix=prefix or None,
-        retry_config={"retry_timeout": timedelta(milliseconds=limits.storage.BACKUP_RETRY_MS_MAX)},
+        retry_config={
+            "max_retries": limits.storage.BACKUP_S3_RETRIES_MAX,
+            "backoff": {"init_backoff": pause_max / 4, "max_backoff": pause_max},
+            "retry_timeout": timedelta(milliseconds=limits.storage.BACKUP_RETRY_MS_MAX),
+        },
     )
 
 

@@ -193,5 +193,8 @@ BACKUP_REQUEST_TIMEOUT_MS: Final = 30_000
 BACKUP_RETRY_MS_MAX: Final = 120_000
 BACKUP_RETRY_PAUSE_MS_MAX: Final = 2_000
 
+# A request to S3 is repeated this many times, which covers an outage of about 20 s.
+BACKUP_S3_RETRIES_MAX: Final = 20
+
 # The export of a Raft group starts at most this many times if its node loses the view of the group.
 BACKUP_GROUP_ATTEMPTS_MAX: Final = 5

@@ -10,6 +10,7 @@ from dynakv import limits
 from dynakv.errors import BackupError, RefusedError, UsageError
 from dynakv.security.encryption import EncryptionKey
 from dynakv.v1 import backup_pb2 as pb
+from dynakv.v1 import keyspaces_pb2
 from tests.support.backups import FakeCluster
 
 
@@ -21,7 +22,7 @@ def interrupt_backup(cluster: FakeCluster, path: Path, **options: Any) -> str:
             raise UsageError("stopped")
 
     cluster.intercept = stop
-    with pytest.raises(UsageError, match="stopped"):
+    with pytest.raises(RefusedError, match="stopped"):
         cluster.back_up(path, workers=1, **options)
     assert not cluster.requests("RecordBackup")
     cluster.intercept = lambda method, request: None
@@ -126,3 +127,14 @@ def test_a_backup_has_the_selected_keyspaces_and_no_unfinished_restores(tmp_path
     assert not cluster.requests("ExportAccounts")
     with pytest.raises(UsageError, match="typo"):
         cluster.back_up(tmp_path, selection=["typo"])
+
+
+def test_a_backup_waits_for_the_newest_list_of_keyspaces(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits.storage, "BACKUP_RETRY_PAUSE_MS_MAX", 0)
+    cluster = FakeCluster()
+    cluster.intercept = lambda method, request: (
+        len(cluster.calls) <= 2 and keyspaces_pb2.ListKeyspacesResponse(epoch=1, newest_epoch=2)
+    )
+    assert len(cluster.back_up(tmp_path).keyspaces) == 2

@@ -10,7 +10,9 @@ from dynakv.backup.location import open_location
 from dynakv.errors import BackupError, UsageError
 
 
-@pytest.mark.parametrize("url", ["", "s3://", "ftp://a/b", "s3://me:secret@b/p", "file://host/p"])
+@pytest.mark.parametrize(
+    "url", ["", "s3://a b", "ftp://a/b", "s3://me:secret@b/p", "file://host/p"]
+)
 def test_an_invalid_url_is_rejected_without_repeating_it(url: str) -> None:
     with pytest.raises(UsageError) as raised:
         open_location(url)

@@ -19,6 +19,7 @@ from dynakv.cli.common import terminal
 from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.cli.common.tables import align_columns
+from dynakv.client.security.loader import CredentialLoader
 from dynakv.core.recipient import Recipient
 from dynakv.errors import BackupError, UsageError
 from dynakv.reports.text import format_duration, format_size, format_time
@@ -190,21 +191,30 @@ async def _unlock(
 async def _connect(options: JobOptions) -> AsyncIterator[tuple[Job, int]]:
     """Yield a job and the ID of its cluster.
 
-    The workers start on different endpoints, and fall back to the members' advertised addresses.
-    Every call names the cluster, because such an address may lead to another cluster from here.
+    The workers are spread over the endpoints and the members' advertised addresses. Every call
+    names the cluster, because an advertised address may lead to another cluster from here.
     """
     async with AdminConnection(options.endpoints) as first:
         state = await first.ring_state()
-        endpoints = first.endpoints
     members = [member.client_address for member in state.members]
+    addresses = list(dict.fromkeys([*first.endpoints, *filter(_is_usable, members)]))
     async with contextlib.AsyncExitStack() as stack:
         connections = []
         for worker in range(options.parallel):
-            address = endpoints[worker % len(endpoints)]
-            route = NodeRoute(Recipient(cluster_id=state.cluster_id), address, endpoints + members)
+            address = addresses[worker % len(addresses)]
+            route = NodeRoute(Recipient(cluster_id=state.cluster_id), address, addresses)
             connections.append(await stack.enter_async_context(AdminConnection.to_node(route)))
         reporter = stack.enter_context(_Reporter())
         yield Job(connections, options.bytes_per_second, reporter), state.cluster_id
+
+
+def _is_usable(address: str) -> bool:
+    """Return False if an address is unknown, or if the credentials must not be sent to it."""
+    try:
+        CredentialLoader().check_endpoint(address)
+    except UsageError:
+        return False
+    return bool(address)
 
 
 def _count_keys(count: int) -> str:
