@@ -5,6 +5,13 @@ keyspaces and replica placement). The node repeats its join request to all membe
 includes it. That requires an operator's approval, unless `--auto` is given. Only then is the data
 directory created, with that layout in it, so a joining node never starts a cluster of its own.
 
+The exception is `cluster.bootstrap`, with which all nodes have the same seeds. The first seed also
+listens for the others' join requests. Once it has a recent request from every other seed, it
+creates the first layout, and the others join as usual. Consul's `bootstrap_expect` is similar. A
+seed that has data or is down sends no such request, so a node that has lost its data cannot form a
+second cluster. The cluster ID is random, so a cluster that is formed after all seeds have lost
+their data rejects any surviving node of the former cluster.
+
 Later starts do not depend on the seeds. They use them only to check that the data directory belongs
 to the same cluster, and to fetch a newer layout.
 
@@ -14,13 +21,17 @@ replicas before it serves reads.
 """
 
 import asyncio
+import secrets
 import time
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.topology.layout import Layout, Member, describe_engine_mismatch
+from dynakv.api.grpc.join import BootstrapRequests
+from dynakv.api.grpc.server import serve_join_requests
+from dynakv.core.topology.layout import Layout, Member, describe_engine_mismatch, first_layout
 from dynakv.errors import RefusedError
 from dynakv.security.tls import NodeTls
 from dynakv.server.config.schema import ServerConfig
@@ -51,6 +62,9 @@ async def join_cluster(
         RefusedError: The cluster cannot accept the node, for example because its ID is taken.
     """
     joiner = _Joiner(config, tls)
+    listener = None
+    if joiner.bootstrap is not None:
+        listener = await serve_join_requests(joiner.bootstrap.add_node, config.peer_address, tls)
     stopped = asyncio.create_task(stop.wait())
     try:
         while not stop.is_set():
@@ -65,6 +79,8 @@ async def join_cluster(
             await asyncio.wait((stopped,), timeout=limits.topology.JOIN_REQUEST_INTERVAL_MS / 1000)
     finally:
         stopped.cancel()
+        if listener is not None:
+            await listener.stop()
     return None
 
 
@@ -90,7 +106,7 @@ async def check_same_cluster(
 
     Seeds that do not respond quickly are ignored, because a restart does not depend on them.
     """
-    seeds = config.cluster.join
+    seeds = config.seeds
     for address, (_, seed_cluster_id) in zip(
         seeds,
         await asyncio.gather(*(fetch_identity(a, PROBE_TIMEOUT_S, tls) for a in seeds)),
@@ -119,7 +135,7 @@ async def fetch_newer_layout(
         request_join(
             a, member, admit=False, timeout_s=PROBE_TIMEOUT_S, in_memory=config.in_memory, tls=tls
         )
-        for a in config.cluster.join
+        for a in config.seeds
     ]
     answers = await asyncio.gather(*requests, return_exceptions=True)
     layouts = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
@@ -140,7 +156,11 @@ class _Joiner:
         self._member = Member(
             config.node_id, config.advertised, node.zone or "", node.region or "", weight
         )
+        is_first = config.cluster.bootstrap and config.cluster.join[0] == config.advertised
+        self.bootstrap = BootstrapRequests(self._member, config.seeds) if is_first else None
         self._layout: Layout | None = None
+        # Only one member is asked to admit the node, because concurrent changes conflict.
+        self._admitting_address = config.cluster.join[0]
         self._last_event = ""
         self._last_event_s = 0.0
 
@@ -149,29 +169,31 @@ class _Joiner:
 
         Return the cluster's layout if it now lists this node as a member, and otherwise None.
         """
-        addresses = list(self._config.cluster.join)
+        addresses = self._config.seeds
         if self._layout is not None:
             addresses += [m.address for m in self._layout.members if m.address not in addresses]
-        # Only the first member is asked to admit the node, because concurrent changes conflict.
         auto = self._config.cluster.auto
         answers = await asyncio.gather(
             *(
                 request_join(
                     address,
                     self._member,
-                    admit=auto and not index,
+                    admit=auto and address == self._admitting_address,
                     timeout_s=JOIN_TIMEOUT_S,
                     in_memory=self._config.in_memory,
                     tls=self._tls,
                 )
-                for index, address in enumerate(addresses)
+                for address in addresses
             )
         )
         responses = [answer for answer in answers if isinstance(answer, JoinResponse)]
+        if not responses and self.bootstrap is not None and self._layout is None:
+            return self._try_bootstrap(self.bootstrap.members())
         if not responses:
             self._log_waiting("join_no_seed_reachable", "; ".join(map(str, answers)))
             return None
         self._check_single_cluster(responses)
+        self._admitting_address = addresses[answers.index(responses[0])]
         newest = max(responses, key=lambda response: response.layout.epoch)
         self._layout = newest.layout
         if any(m.node_id == self._member.node_id for m in newest.layout.members):
@@ -188,6 +210,21 @@ class _Joiner:
         )
         self._log_waiting("join_awaiting_approval", reason)
         return None
+
+    def _try_bootstrap(self, members: list[Member]) -> Layout | None:
+        """Return a new cluster's layout if `members`, which have no data, are all listed nodes."""
+        config, present = self._config, {member.address for member in members}
+        if missing := ", ".join(address for address in config.seeds if address not in present):
+            reason = f"no member is reachable, and these nodes may have data: {missing}"
+            self._log_waiting("bootstrap_waiting", reason)
+            return None
+        if not any(member.weight for member in members):
+            raise RefusedError("node.weight is 0 on all nodes, but one node must hold the data")
+        name, keyspaces = config.cluster.name or "", config.keyspace_settings()
+        layout = first_layout(members, keyspaces, name, in_memory=config.in_memory)
+        layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
+        log.info("bootstrapped", cluster_id=f"{layout.cluster_id:016x}", members=len(members))
+        return layout
 
     def _check_single_cluster(self, responses: list[JoinResponse]) -> None:
         clusters = sorted({response.layout.cluster_id for response in responses})

@@ -6,7 +6,7 @@ informs operators. A node is dropped from the list if it stops repeating its req
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from dynakv import limits
 from dynakv.api.common.submit import change_layout
@@ -24,6 +24,7 @@ from dynakv.core.topology.layout import (
     describe_engine_mismatch,
     encode,
 )
+from dynakv.core.topology.planner import check_member
 from dynakv.core.versions import VersionRange
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import ClientHandler
@@ -123,6 +124,41 @@ class JoinRequests:
     def _record(self, member: Member) -> None:
         if member.node_id in self._requests or len(self._requests) < limits.topology.MEMBERS_MAX:
             self._requests[member.node_id] = (member, self._mono_s())
+
+
+class BootstrapRequests:
+    """The join requests that a node collects before it forms a new cluster (`server/join.py`)."""
+
+    def __init__(
+        self, own: Member, addresses: Sequence[str], mono_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        """Wait for the nodes at `addresses`. `own` is this node, and `mono_s` a monotonic clock."""
+        self._own = own
+        self._addresses = addresses
+        self._mono_s = mono_s
+        self._requests: dict[str, tuple[Member, float]] = {}  # By address, with the arrival time.
+
+    async def add_node(self, request: pb.AddNodeRequest, context: Context) -> Failure:
+        """Record a join request, and return an error that makes the sender repeat it."""
+        if (failure := _check_certificate(context, request.node_id)) is not None:
+            return failure
+        member = _decode_member(request)
+        if (reason := check_member(member)) is not None:
+            raise UsageError(reason)
+        for other in self.members():
+            if other.node_id == member.node_id and other.address != member.address:
+                raise UsageError(f"the node at {other.address} also has the ID {other.node_id!r}")
+        # A node that restarts with its data also sends this request, but without `admit`.
+        if not request.admit:
+            self._requests.pop(member.address, None)
+        elif member.address in self._addresses:
+            self._requests[member.address] = (member, self._mono_s())
+        return Failure(ErrorKind.UNAVAILABLE, f"{self._own.node_id} has not formed a cluster yet")
+
+    def members(self) -> list[Member]:
+        """Return this node, and the listed nodes that have recently reported having no data."""
+        since_s = self._mono_s() - limits.topology.JOIN_REQUEST_TTL_MS / 1000
+        return [self._own, *(member for member, at_s in self._requests.values() if at_s >= since_s)]
 
 
 def _check_certificate(context: Context, node_id: str) -> Failure | None:

@@ -26,12 +26,13 @@ from dynakv.api.grpc.backup import export, restore
 from dynakv.api.grpc.engine.call import StreamRequestMethod
 from dynakv.api.grpc.engine.server import Nghttp2Server
 from dynakv.api.grpc.exchange import ExchangeStream
-from dynakv.api.grpc.handler import Context, Method, parse_or_abort, unary
+from dynakv.api.grpc.handler import Context, Method, Serve, parse_or_abort, unary
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.core.address import format_address, parse_address
 from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
 from dynakv.security.tls import Certificates, NodeTls
 from dynakv.transport.listener import ListenerResources, Purpose, bind_error, check_address
+from dynakv.v1.node_internal_pb2 import AddNodeRequest
 from dynakv.v1.ring_changes_pb2 import ChangeRingRequest
 
 Engine = Literal["nghttp2", "grpcio"]
@@ -234,6 +235,20 @@ async def serve_peers(
     _add_reflection(server, service)
     port = await server.start(address, Purpose.PEERS, resources or ListenerResources())
     return Server(server, port)
+
+
+async def serve_join_requests(
+    add_node: Serve[AddNodeRequest], address: str, tls: NodeTls | None
+) -> Server:
+    """Serve only AddNode on the peer address of a node that has no cluster yet.
+
+    Raises:
+        UsageError: The address cannot be bound.
+    """
+    server = Nghttp2Server()
+    methods = {"AddNode": unary(add_node, AddNodeRequest)}
+    _add_service(server, node_internal.SERVICE.full_name, methods)
+    return Server(server, await server.start(address, Purpose.PEERS, ListenerResources(tls=tls)))
 
 
 def _add_service(server: Any, service: str, handlers: Mapping[str, Method]) -> None:

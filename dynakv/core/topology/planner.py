@@ -175,7 +175,7 @@ def _apply_member_change(
         _check_address_free(new_member, members) if isinstance(change, Join | Replace) else None
     )
     members[new_member.node_id] = new_member
-    return address_error or _check_member(new_member)
+    return address_error or check_member(new_member)
 
 
 def _check_address_free(new_member: Member, members: Mapping[NodeId, Member]) -> str | None:
@@ -205,7 +205,8 @@ def _alter_member(member: Member, change: SetWeight | SetZone | SetAddress) -> M
             return replace(member, address=change.address)
 
 
-def _check_member(member: Member) -> str | None:
+def check_member(member: Member) -> str | None:
+    """Return an error message if a member's ID, zone, region or weight is invalid, or None."""
     if not 0 <= member.weight <= limits.topology.WEIGHT_MAX:
         return (
             f"{member.node_id!r}: the weight must be between 0 and "

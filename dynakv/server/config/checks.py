@@ -52,6 +52,7 @@ def find_conflicts(config: ServerConfig) -> Iterator[Problem]:
             yield f"keyspaces[{i}].name", name, "is listed twice"
     yield from _check_mode(config)
     yield from _check_join(config)
+    yield from _check_bootstrap(config)
     yield from _check_advertised(config)
     yield from _check_auth(config)
     yield from _check_tls(config)
@@ -93,7 +94,7 @@ def _check_join(config: ServerConfig) -> Iterator[Problem]:
     if cluster.members:
         message = "cannot be used with cluster.join, which fetches the members from the cluster"
         yield "cluster.members", None, message
-    if cluster.name:
+    if cluster.name and not cluster.bootstrap:
         yield (
             "cluster.name",
             cluster.name,
@@ -109,8 +110,20 @@ def _check_join(config: ServerConfig) -> Iterator[Problem]:
         )
         yield "listen.peer", completed.peer_address, message
     for i, address in enumerate(cluster.join):
+        if cluster.bootstrap and address == completed.advertised:
+            continue
         if address in (completed.peer_address, completed.advertised):
             yield f"cluster.join[{i}]", address, _JOINS_ITSELF
+
+
+def _check_bootstrap(config: ServerConfig) -> Iterator[Problem]:
+    """Yield the errors in the settings for forming a new cluster from `cluster.join`."""
+    cluster = config.cluster
+    if cluster.bootstrap and not cluster.auto:
+        yield "cluster.bootstrap", True, "requires cluster.join (--join) and cluster.auto (--auto)"
+    if cluster.bootstrap and len(cluster.join) > limits.topology.MEMBERS_MAX:
+        message = f"must have at most {limits.topology.MEMBERS_MAX} with cluster.bootstrap"
+        yield "cluster.join", None, f"has {len(cluster.join)} addresses; {message}"
 
 
 _UNDIALABLE: Final = (
@@ -213,7 +226,7 @@ def _check_mode(config: ServerConfig) -> Iterator[Problem]:
     mode = config.cluster.mode
     if mode is None:
         return
-    if config.cluster.join:
+    if config.cluster.join and not config.cluster.bootstrap:
         message = "applies only to a new cluster; omit it on a node that has cluster.join (--join)"
         yield "cluster.mode", mode.value, message
     if any(keyspace.name == DEFAULT_KEYSPACE for keyspace in config.keyspaces):

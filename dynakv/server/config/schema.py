@@ -97,6 +97,9 @@ class ClusterSection(Section):
     ] = ()
     # With `join`, become a member without waiting for an operator's approval.
     auto: bool = False
+    # Form a new cluster if no node in `join` has any data. `join` must then list all nodes,
+    # including this one, in the same order on every node. It requires `auto`.
+    bootstrap: bool = False
     # Distinguishes clusters that have the same initial members. Must be the same on every node.
     name: NodeIdText | None = None
     # The mode of the keyspace `default` in a new cluster. In Raft mode, it has one shard group.
@@ -403,6 +406,11 @@ class ServerConfig(BaseSettings):
         if self.listen.peer and prefer_listed_address(own_entry.address, self.listen.peer):
             candidates[1:] = [own_entry.address, self.listen.peer]
         return next((a for a in candidates if a and not is_wildcard(parse_address(a)[0])), None)
+
+    @property
+    def seeds(self) -> list[str]:
+        """The addresses in `cluster.join`, without this node's own."""
+        return [address for address in self.cluster.join if address != self.advertised]
 
     @property
     def advertised_addresses(self) -> dict[str, str]:

@@ -47,6 +47,7 @@ def server_events() -> dict[str, str]:
     """Return the level of each event that the process around the node logs."""
     # These two are logged by a helper that receives the name as an argument.
     found = {"join_awaiting_approval": "info", "join_no_seed_reachable": "warning"}
+    found["bootstrap_waiting"] = "warning"  # So is this one.
     found |= {"slow_request": "info", "request_failed": "info"}  # These names are computed.
     found["internal_error"] = "error"  # `dynakv.faults` logs this one.
     for folder in ("server", "observability", "security"):
