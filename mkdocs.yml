@@ -95,6 +95,7 @@ nav:
           - operations/capacity.md
           - operations/systemd.md
           - operations/docker.md
+          - operations/kubernetes.md
           - operations/networking.md
       - Maintain:
           - operations/ring.md
