@@ -25,17 +25,37 @@ install_packages prometheus=prometheus chromium=chromium &
 
 # Build a Go program in the background, unless it is installed. Run `wait` before the tests that
 # need it. The program stays in a cache folder, so only the first run pays for the build.
-go_programs="${XDG_CACHE_HOME:-$HOME/.cache}/dynakv/bin"
-export PATH="$PATH:$go_programs"
+cached_programs="${XDG_CACHE_HOME:-$HOME/.cache}/dynakv/bin"
+export PATH="$PATH:$cached_programs"
 install_go_program() {
     local name=${1%@*}
     name=${name##*/}
     if command -v "$name" >/dev/null || ! command -v go >/dev/null; then return 0; fi
     {
-        GOBIN="$go_programs" timeout 480 nice go install "$1" >/dev/null 2>&1 ||
+        GOBIN="$cached_programs" timeout 480 nice go install "$1" >/dev/null 2>&1 ||
             echo "Could not install $name. The tests that need it will skip."
     } &
 }
+
+# Install programs from conda-forge in the background, unless they are installed or micromamba is
+# not. Each argument is PROGRAM=PACKAGE. Run `wait` before the tests that need the programs. Each
+# package has its own cached environment, and only the named programs are linked into PATH.
+install_conda_programs() {
+    command -v micromamba >/dev/null || return 0
+    local pair name prefix
+    mkdir -p "$cached_programs"
+    for pair in "$@"; do
+        name=${pair%=*} prefix="${cached_programs%/*}/conda/${pair#*=}"
+        if command -v "$name" >/dev/null; then continue; fi
+        if [ -x "$prefix/bin/$name" ] || timeout 480 nice micromamba create --yes --quiet \
+            --override-channels --channel conda-forge --prefix "$prefix" "${pair#*=}" >/dev/null 2>&1; then
+            ln -sf "$prefix/bin/$name" "$cached_programs/$name"
+        else
+            echo "Could not install $name. The tests that need it will skip."
+        fi
+    done &
+}
+install_conda_programs helm=kubernetes-helm docker-compose=docker-compose
 
 # Other projects' test data is not in the repository (see CONTRIBUTING.md). Use the folders that
 # the environment names, or else look for them in the directories next to the checkout.
