@@ -21,6 +21,7 @@ RUN groupadd --gid 10001 dynakv \
 COPY --from=build /opt/dynakv /opt/dynakv
 COPY deploy/healthcheck.py /opt/dynakv/healthcheck.py
 COPY deploy/create-secrets.sh /opt/dynakv/create-secrets.sh
+COPY deploy/create-monitoring-user.sh /opt/dynakv/create-monitoring-user.sh
 ENV PATH=/opt/dynakv/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     DYNAKV__NODE__DATA_DIR=/var/lib/dynakv

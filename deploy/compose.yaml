@@ -8,6 +8,8 @@
 #     curl --cacert ca.crt https://localhost:8081/health
 #     REDISCLI_AUTH=$(cat admin.password) redis-cli --tls --cacert ca.crt --user admin ping
 #
+# Add `--profile monitoring` before `up` for Prometheus (port 9090) and Grafana (port 3000).
+#
 # The member list is used only for the first start, and must be the same on all nodes. To add nodes
 # later, see docs/operations/docker.md.
 #
@@ -54,6 +56,14 @@ x-node: &node
     timeout: 4s
     start_period: 20s
     retries: 3
+
+x-monitoring: &monitoring
+  profiles: [monitoring]
+  restart: unless-stopped
+  cap_drop:
+    - ALL
+  security_opt:
+    - no-new-privileges:true
 
 services:
   # This service creates the certificates and secrets, and exits. No node can read the CA's key or
@@ -134,8 +144,61 @@ services:
       - n3-audit:/var/log/dynakv
       - n3-secrets:/run/dynakv:ro
 
+  # This service creates the user that Prometheus logs in as, and exits.
+  monitoring-setup:
+    <<: *image
+    profiles: [monitoring]
+    entrypoint: ["sh", "/opt/dynakv/create-monitoring-user.sh"]
+    command: ["/secrets", "65534"] # The Prometheus image runs with this user ID.
+    user: "0:0"
+    cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
+    depends_on:
+      n1: {condition: service_healthy}
+      n2: {condition: service_healthy}
+      n3: {condition: service_healthy}
+    environment:
+      DYNAKV_ENDPOINTS: n1:50051,n2:50052,n3:50053
+      DYNAKV_CA_FILE: /run/dynakv/ca.crt
+      DYNAKV_USER: admin
+      DYNAKV_PASSWORD_FILE: /run/dynakv/admin.password
+    healthcheck:
+      disable: true
+    volumes:
+      - n1-secrets:/run/dynakv:ro
+      - prometheus-secrets:/secrets
+  prometheus:
+    <<: *monitoring
+    image: prom/prometheus:v3.5.0
+    depends_on:
+      monitoring-setup:
+        condition: service_completed_successfully
+    ports:
+      - 127.0.0.1:9090:9090
+    volumes:
+      - ./monitoring/compose/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./monitoring/alerts.yml:/etc/prometheus/alerts.yml:ro
+      - prometheus-secrets:/run/dynakv:ro
+      - prometheus:/prometheus
+  grafana:
+    <<: *monitoring
+    image: grafana/grafana:12.1.0
+    environment:
+      # Everyone who reaches the port can view the dashboard, and there is no default password.
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/dynakv/grafana-dashboard.json
+    ports:
+      - 127.0.0.1:3000:3000
+    volumes:
+      - ./monitoring/compose/datasources.yml:/etc/grafana/provisioning/datasources/dynakv.yml:ro
+      - ./monitoring/compose/dashboards.yml:/etc/grafana/provisioning/dashboards/dynakv.yml:ro
+      - ./monitoring/grafana-dashboard.json:/etc/dynakv/grafana-dashboard.json:ro
+
 volumes:
   ca:
+  prometheus:
+  prometheus-secrets:
   n1:
   n1-audit:
   n1-secrets:

@@ -11,14 +11,18 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+import yaml
 
 from dynakv import limits
 from dynakv.cli.demo import cluster
 from dynakv.server.config.load import load
 from dynakv.server.config.schema import ServerConfig
+from tests.deploy.chart import needs
 from tests.deploy.files import DEPLOY, assert_secure, compose, image_environment, instructions
+from tests.support.processes import unstarted_cluster
 
 SERVICES = ("n1", "n2", "n3")
+MONITORING = ("monitoring-setup", "prometheus", "grafana")
 SECRETS = "/run/dynakv"
 
 
@@ -35,7 +39,7 @@ def config(service: str, monkeypatch: pytest.MonkeyPatch) -> ServerConfig:
 
 
 def test_every_service_is_in_the_shared_member_list() -> None:
-    assert tuple(compose()["services"]) == ("setup", *SERVICES)
+    assert tuple(compose()["services"]) == ("setup", *SERVICES, *MONITORING)
     lists = {environment(service)["DYNAKV__CLUSTER__MEMBERS"] for service in SERVICES}
     assert len(lists) == 1
     assert re.findall(r"(\w+)=(\w+):50151", lists.pop()) == [(s, s) for s in SERVICES]
@@ -72,7 +76,7 @@ def test_restart_policy_starts_the_node_after_a_reboot(service: str) -> None:
 
 def test_every_node_has_its_own_data_volume() -> None:
     data_dir = image_environment()["DYNAKV__NODE__DATA_DIR"]
-    names = ["ca"]  # No node may mount the volume with the CA's key.
+    names = ["ca", "prometheus", "prometheus-secrets"]  # No node may mount these volumes.
     for service in SERVICES:
         volumes = compose()["services"][service]["volumes"]
         assert f"{service}:{data_dir}" in volumes
@@ -109,6 +113,26 @@ def test_container_has_minimal_privileges_and_time_to_drain(service: str) -> Non
     assert "no-new-privileges:true" in settings["security_opt"]
     assert settings["build"]["dockerfile"] == "deploy/Dockerfile"
     assert int(settings["stop_grace_period"].rstrip("s")) > limits.server.SHUTDOWN_DRAIN_MS / 1000
+
+
+def test_prometheus_scrapes_every_node_and_all_mounted_files_exist() -> None:
+    scraping = yaml.safe_load((DEPLOY / "monitoring/compose/prometheus.yml").read_text())
+    (job,) = scraping["scrape_configs"]
+    listening = [environment(s)["DYNAKV__LISTEN__HTTP"].replace("0.0.0.0", s) for s in SERVICES]
+    assert job["static_configs"] == [{"targets": listening}]
+    for service in MONITORING:
+        for volume in compose()["services"][service]["volumes"]:
+            source = volume.split(":")[0]
+            assert source in compose()["volumes"] or (DEPLOY / source).is_file()
+
+
+@pytest.mark.slow
+@needs("docker-compose")
+@pytest.mark.parametrize(("profile", "added"), [("none", ()), ("monitoring", MONITORING)])
+def test_docker_compose_accepts_the_file(profile: str, added: tuple[str, ...]) -> None:
+    command = ["docker-compose", "-f", str(DEPLOY / "compose.yaml"), "--profile", profile]
+    services = subprocess.check_output([*command, "config", "--services"], text=True).split()
+    assert set(services) == {"setup", *SERVICES, *added}
 
 
 def run(args: list[str], variables: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
@@ -180,3 +204,29 @@ def wait_until_healthy(variables: Mapping[str, str]) -> None:
     deadline = time.monotonic() + 30
     while (completed := run([str(DEPLOY / "healthcheck.py")], variables)).returncode:
         assert time.monotonic() < deadline, completed.stdout + completed.stderr
+
+
+@pytest.mark.nightly
+def test_monitoring_user_can_read_the_status_after_repeated_runs(tmp_path: Path) -> None:
+    commands = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    owner, secrets = str(os.getuid()), tmp_path / "secrets" / "n1"
+    creation = ["sh", str(DEPLOY / "create-secrets.sh"), str(secrets.parent), owner, "n1"]
+    subprocess.run(creation, env={"PATH": commands}, check=True)
+    with unstarted_cluster(tmp_path, 1) as nodes:
+        settings = {
+            "DYNAKV__TLS__CERTS_DIR": str(secrets),
+            "DYNAKV__AUTH__ENABLED": "true",
+            "DYNAKV__AUTH__ADMIN_PASSWORD_FILE": str(secrets / "admin.password"),
+        }
+        nodes[0].start(env=settings)
+        given = compose()["services"]["monitoring-setup"]["environment"]
+        variables = {name: value.replace(SECRETS, str(secrets)) for name, value in given.items()}
+        variables |= {"DYNAKV_ENDPOINTS": nodes[0].client, "PATH": commands}
+        script = ["sh", str(DEPLOY / "create-monitoring-user.sh"), str(tmp_path), owner]
+        password = tmp_path / "prometheus.password"
+        for _ in range(2):
+            password.unlink(missing_ok=True)
+            subprocess.run(script, env=variables, check=True)
+        variables |= {"DYNAKV_USER": "prometheus", "DYNAKV_PASSWORD_FILE": str(password)}
+        status = run(["-m", "dynakv.cli.admin", "status", "--timeout", "30s"], variables)
+        assert status.returncode in (0, 2), status.stderr

@@ -1,0 +1,8 @@
+# The data source of the service `grafana` in compose.yaml.
+apiVersion: 1
+datasources:
+  - name: Prometheus
+    type: prometheus
+    access: proxy
+    url: http://prometheus:9090
+    isDefault: true
