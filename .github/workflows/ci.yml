@@ -36,12 +36,20 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [mutants, simulations, processes, coverage]
+        part: [mutants, simulations, processes, power-cuts, damage, fuzz, soak, packages, coverage]
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
-      - run: .ci/nightly ${{ matrix.part }}
+          # The part `packages` needs all three. The last one becomes `python3`.
+          python-version: |
+            3.13
+            3.12
+            3.11
+      - if: matrix.part != 'power-cuts'
+        run: .ci/nightly ${{ matrix.part }}
+      # This part needs root for its loop devices.
+      - if: matrix.part == 'power-cuts'
+        run: sudo env "PATH=$PATH" .ci/nightly power-cuts

@@ -62,7 +62,7 @@ def test_all_files_needed_to_build_the_package_are_copied() -> None:
     required = {
         "pyproject.toml",
         project["project"]["readme"],
-        *project["project"]["license-files"],
+        *(pattern.partition("/")[0] for pattern in project["project"]["license-files"]),
     }
     required |= set(project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"])
     assert required <= {source for copied in arguments_of("COPY") for source in copied.split()[:-1]}
