@@ -81,7 +81,8 @@ def _content(message: Schema) -> str:
 
 
 def _description(owner: Schema, schema: Schema) -> str:
-    text = inline(owner.get("description", ""))
+    # The description of an optional field can be in the alternative that is not null.
+    text = inline(owner.get("description") or schema.get("anyOf", [{}])[0].get("description", ""))
     if schema.get("default") in (None, "", []):
         return text
     return f"{text} The default is `{json.dumps(schema['default'])}`.".lstrip()

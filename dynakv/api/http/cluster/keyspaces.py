@@ -39,9 +39,17 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.reports.keyspaces import KeyspaceReport, build_keyspace_report
 
-_Level = Literal["one", "quorum", "all"]
+_Level = Annotated[
+    Literal["one", "quorum", "all"],
+    Field(description="The consistency level of requests that do not name one."),
+]
 _TtlMs = Annotated[int, Field(ge=0, le=limits.api.TTL_MS_MAX, description="0 means no expiry.")]
-_RedisDb = Annotated[int, Field(ge=1, le=limits.topology.REDIS_DB_MAX)]
+_RedisDb = Annotated[
+    int,
+    Field(
+        ge=1, le=limits.topology.REDIS_DB_MAX, description="The database number for Redis clients."
+    ),
+]
 
 
 class NewKeyspace(Body):
@@ -49,7 +57,12 @@ class NewKeyspace(Body):
 
     name: KeyspaceName
     mode: Literal["leaderless", "raft"] = "leaderless"
-    replicas: int = Field(KeyspaceSettings("").replicas, ge=1, le=limits.topology.REPLICAS_MAX)
+    replicas: int = Field(
+        KeyspaceSettings("").replicas,
+        ge=1,
+        le=limits.topology.REPLICAS_MAX,
+        description="The replication factor.",
+    )
     groups: int | None = Field(
         None,
         ge=1,

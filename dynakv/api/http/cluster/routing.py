@@ -36,7 +36,12 @@ EPOCH_MAX: Final = (1 << 53) - 1  # The largest integer that every JSON parser r
 IF_EPOCH: Final = "If not 0, fail with 409 unless the layout has this epoch."
 
 KeyspaceName = Annotated[
-    str, Field(min_length=1, max_length=limits.topology.KEYSPACE_NAME_BYTES_MAX)
+    str,
+    Field(
+        min_length=1,
+        max_length=limits.topology.KEYSPACE_NAME_BYTES_MAX,
+        description="The name of the keyspace.",
+    ),
 ]
 NodeName = Annotated[str, Field(min_length=1, max_length=limits.topology.NODE_ID_BYTES_MAX)]
 IfEpoch = Annotated[int, Field(ge=0, le=EPOCH_MAX, description=IF_EPOCH)]
