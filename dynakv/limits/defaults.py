@@ -40,6 +40,8 @@ STAMP_AGE_MS_MAX: Final = 60_000
 REQUEST_TIMEOUT_MS: Final = 2_000
 # A request that takes at least this long is logged.
 SLOW_REQUEST_MS: Final = 500
+# A stopping node keeps serving for this long after it has reported that it is not ready.
+SHUTDOWN_DELAY_MS: Final = 200
 
 # A read is also sent to the remaining replicas after this time without a response.
 HEDGE_DELAY_MS: Final = 50

@@ -77,9 +77,10 @@ LOG_QUEUE_BYTES_MAX: Final = 1 << 20
 # A process that exits or restarts waits this long for its last log lines to be written.
 LOG_FLUSH_MS: Final = 2_000
 
-# A node that is shutting down rejects requests with an error for this long before it closes its
-# listeners.
-SHUTDOWN_REJECT_MS: Final = 200
+# A node that is shutting down waits this long for other nodes to take over its Raft leaderships,
+# and checks their progress at the second interval.
+SHUTDOWN_TRANSFER_MS: Final = 3_000
+SHUTDOWN_POLL_MS: Final = 20
 
 # Each listener then waits this long for its unfinished calls. One attempt takes at most 2 s by
 # default.

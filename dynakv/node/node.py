@@ -371,6 +371,10 @@ class Node:
             self._gossip.leave()
         self.raft.host.leadership.resign()
 
+    def leaderships_to_transfer(self) -> int:
+        """Return the number of Raft groups that this node leads and another node could lead."""
+        return self.raft.host.leadership.count_transferable()
+
     def drain(self, on_done: Callable[[], None], now: Now) -> None:
         """Prepare a clean shutdown: save the Merkle trees to disk, and then call `on_done`.
 

@@ -114,6 +114,7 @@ class Driver:
             lambda: clocks().mono_ms,
         )
         self._scheduled = False
+        self._stopping = False
         self._draining = False
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
@@ -171,15 +172,18 @@ class Driver:
         """Count a call that an API has answered with an error without submitting a request."""
         self.request_stats.record_rejection(caller, error, self._loop.time())
 
-    def drain(self) -> None:
-        """Reject new client requests, but keep serving peers and the requests already accepted.
+    def resign(self) -> None:
+        """Report that the node is stopping, and start to transfer its Raft leaderships.
 
-        The node also hands over the leadership of its Raft groups, so that its peers do not have to
-        wait for an election timeout.
+        Its peers then do not have to wait for an election timeout. Clients are still served.
         """
-        self._draining = True
+        self._stopping = True
         self._node.resign(self._clocks())
         self.schedule()
+
+    def drain(self) -> None:
+        """Reject new client requests, but keep serving peers and the requests already accepted."""
+        self._draining = True
 
     def submit_peer_request(
         self,
@@ -291,8 +295,8 @@ class Driver:
     def find_problems(self) -> Iterator[Problem]:
         """Yield the problems that the node itself cannot see: a stalled disk and a shutdown."""
         yield from self._disk_queue.find_problems()
-        if self._draining:
-            yield Problem(ProblemKind.SHUTTING_DOWN, "rejects requests because it is shutting down")
+        if self._stopping:
+            yield Problem(ProblemKind.SHUTTING_DOWN, "is shutting down")
 
     def unanswered(self) -> int:
         """Return the number of unanswered client keys. Large values count as additional keys."""

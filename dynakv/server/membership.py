@@ -136,6 +136,12 @@ class LayoutWatcher:
         elif config.advertised not in (None, member.address) and self._address_task is None:
             self._address_task = start_task(self._change_address(member.address))
 
+    @property
+    def has_lost_membership(self) -> bool:
+        """True if this node was removed, or if another process uses its node ID."""
+        members = [member.node_id for member in self._node.layout.members]
+        return self.duplicate_error is not None or self._config.node_id not in members
+
     async def stop(self) -> None:
         """Cancel the background tasks that propose this node's new address and dial moved peers."""
         tasks = [task for task in (self._address_task, self._search_task) if task is not None]

@@ -7,8 +7,9 @@ SIGHUP reloads the log level and the certificates (`server/config/reload.py`). T
 SIGINT starts a graceful shutdown, as does the node's removal from the cluster or the discovery of a
 second process with the same node ID:
 
-1. The health service reports NOT_SERVING, and for `SHUTDOWN_REJECT_MS` new client requests are
-   rejected with an error.
+1. The health checks fail, and the node transfers its Raft leaderships. It keeps serving clients for
+   `timing.shutdown_delay_ms`, and for up to `SHUTDOWN_TRANSFER_MS` until the transfers are done. A
+   removed or duplicate node rejects new client requests instead.
 2. The HTTP, Redis and gRPC listeners close in this order. Each waits up to `SHUTDOWN_DRAIN_MS` for
    unfinished calls. Peers are still served during this time.
 3. The Merkle trees are checkpointed, and the WAL is merged into the database.
@@ -327,7 +328,9 @@ async def _serve_with(
         systemd.notify_ready()
         await _wait_for_stop(stop, driver)
         await _exit_if_halted(driver, store, node, stop)
-        await _start_draining(config, driver, client_listener)
+        if watcher.has_lost_membership:
+            driver.drain()
+        await _prepare_to_stop(config, node, driver, client_listener)
     if watcher.duplicate_error is not None:
         raise watcher.duplicate_error
 
@@ -338,16 +341,21 @@ def _push_newer_layout(config: ServerConfig, driver: Driver, newer: Layout | Non
         driver.submit_peer_request(config.node_id, push, lambda _: None)
 
 
-async def _start_draining(
-    config: ServerConfig, driver: Driver, client_listener: server.Server
+async def _prepare_to_stop(
+    config: ServerConfig, node: Node, driver: Driver, client_listener: server.Server
 ) -> None:
+    """Give clients and Raft groups time to move to other nodes before the listeners close."""
     log.info("draining", node_id=config.node_id, unanswered_keys=driver.unanswered())
     systemd.notify_stopping()
     await client_listener.set_serving(serving=False)
-    # For a short time, clients get an error that makes them fail over. Closing the listener
-    # right away would leave them with an unknown outcome.
-    driver.drain()
-    await asyncio.sleep(limits.server.SHUTDOWN_REJECT_MS / 1000)
+    driver.resign()
+    deadline_ms = driver.now().mono_ms + limits.server.SHUTDOWN_TRANSFER_MS
+    await asyncio.wait([driver.halted], timeout=config.timing.shutdown_delay_ms / 1000)
+    while (groups := node.leaderships_to_transfer()) and not driver.halted.done():
+        if driver.now().mono_ms >= deadline_ms:
+            log.warning("leadership_transfer_incomplete", groups=groups)
+            return
+        await asyncio.sleep(limits.server.SHUTDOWN_POLL_MS / 1000)
 
 
 def _start_tracing(config: ServerConfig, driver: Driver, cleanup: AsyncExitStack) -> None:

@@ -6,8 +6,11 @@ import time
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
+import redis
 
+from dynakv import testing
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.process.history import (
@@ -122,6 +125,18 @@ async def test_a_drain_under_load_exits_cleanly_and_fails_no_call_on_other_nodes
         await clients.wait_readable()
         await read_everything(clients, load.history, ALL)
         assert violations(load.history) == []
+
+
+def test_a_stopping_node_is_not_ready_but_serves_during_the_shutdown_delay() -> None:
+    settings = {"timing.shutdown_delay_ms": 600_000}
+    with testing.Cluster(1, proxies=False, settings=settings) as cluster:
+        node = cluster[0]
+        node.request_stop()
+        with httpx.Client(base_url=f"http://{node.http}", trust_env=False, timeout=30) as http:
+            asyncio.run(wait_until(lambda: http.get("/readyz").status_code == 503, "not ready"))
+        cluster.client(timeout=30).put("k", "v", keyspace="strong")
+        with redis.Redis.from_url(f"{node.redis_url}/1") as connection:
+            assert connection.get("k") == b"v"
 
 
 def sees_down(node: NodeProcess, peer: NodeProcess) -> bool:

@@ -650,6 +650,20 @@ def test_large_values_fill_the_queue_like_many_keys() -> None:
     run(test)
 
 
+def test_a_driver_that_has_resigned_reports_a_problem_and_still_serves_clients() -> None:
+    async def test() -> None:
+        harness = DriverHarness()
+        responses: list[object] = []
+        harness.driver.resign()
+        assert [problem.kind for problem in harness.driver.find_problems()] == ["shutting_down"]
+        harness.driver.submit(get(), responses.append)
+        await run_iterations()
+        await harness.emit(SendResponse(1, GetResponse([0], [])))
+        assert responses == [GetResponse([0], [])]
+
+    run(test)
+
+
 def test_a_draining_driver_rejects_new_requests_and_finishes_accepted_ones() -> None:
     async def test() -> None:
         harness = DriverHarness()

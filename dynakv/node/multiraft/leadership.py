@@ -94,9 +94,33 @@ class LeaderBalancer:
         return next(candidates, NO_MEMBER) == member.id
 
     def resign(self) -> None:
-        """Before shutdown, transfer each Raft leadership to a follower that is up and caught up."""
+        """Before shutdown, transfer each Raft leadership to a follower that is up and caught up.
+
+        The attempt is repeated at every tick, because a follower may catch up, a transfer may time
+        out, and this node may still win an election.
+        """
         self._resigned = True
         self.balance()
+        runtime = self._ctx.runtime
+        runtime.call_at(runtime.now.mono_ms + self._ctx.config.raft_tick_ms, self.resign)
+
+    def count_transferable(self) -> int:
+        """Count the groups that this node still leads although another voter could take over."""
+        states = self._gossip_states()
+        return sum(
+            group.raft.member.role is Role.LEADER
+            and not group.failed
+            and any(
+                self._is_staying(group.nodes.get(voter, ""), states)
+                for voter in group.state.membership.voters
+                if voter != group.raft.member.id
+            )
+            for group in self._groups.values()
+        )
+
+    def _is_staying(self, node: str, gossip_states: Mapping[str, Liveness]) -> bool:
+        # A node that has announced its shutdown still responds to peers, but not for long.
+        return self._ctx.peers.is_up(node) and gossip_states.get(node) is not Liveness.LEFT
 
     def handle_leader_change(self, group: RaftGroup) -> None:
         """Drop the operator's choice of this node as a group's leader if another node leads it."""
@@ -158,12 +182,11 @@ class LeaderBalancer:
         member = group.raft.member
         node_members = [m for m in member.tracker.progress if group.nodes.get(m) == node]
         target = next((m for m in node_members if m in group.state.membership.voters), None)
-        if target is None or target == member.id or not self._ctx.peers.is_up(node):
+        if target is None or target == member.id:
             return False
         if member.tracker.progress[target].match + lag_max < member.log.last:
             return False
-        # A node that has announced its shutdown still responds to peers, but not for long.
-        if self._gossip_states().get(node) is Liveness.LEFT:
+        if not self._is_staying(node, self._gossip_states()):
             return False
         self._schedule(group.id)
         group.raft.transfer_leader(target)

@@ -239,6 +239,9 @@ class TimingSection(Section):
     slow_request_ms: Annotated[Int, Field(ge=0, le=limits.api.DEADLINE_MS_MAX)] = (
         limits.defaults.SLOW_REQUEST_MS
     )
+    # After SIGTERM, the node fails its health checks but keeps serving clients for this long. Set
+    # it to the time that your load balancer needs to stop using the node.
+    shutdown_delay_ms: Annotated[Int, Field(ge=0, le=600_000)] = limits.defaults.SHUTDOWN_DELAY_MS
     # A node that was down for longer than this while the others ran rebuilds its data from them.
     downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = (
         limits.defaults.DOWNTIME_MS_MAX

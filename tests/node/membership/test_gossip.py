@@ -57,7 +57,7 @@ def test_a_node_that_shuts_down_cleanly_is_left_until_it_restarts() -> None:
     cluster = Cluster()
     cluster.pass_ms(1_500)
     cluster.nodes["n3"].resign(cluster.now)
-    cluster.pass_ms(limits.server.SHUTDOWN_REJECT_MS)
+    cluster.pass_ms(limits.defaults.SHUTDOWN_DELAY_MS)
     del cluster.nodes["n3"]
     cluster.pass_ms(20_000)
     assert [gossip_states(cluster, node)["n3"] for node in ("n1", "n2")] == [

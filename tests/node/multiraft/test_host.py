@@ -189,10 +189,33 @@ def test_a_node_that_shuts_down_also_transfers_leaderships_that_it_gets_later() 
     node.resign(clock)
     node.take_leadership(nodes.keyspace_id, nodes.group_of(b"k"), clock)
     nodes.run()
-    nodes.pass_ms(200)
     assert nodes.leader(b"k") == stopping
-    nodes.pass_ms(6_000)
+    assert node.leaderships_to_transfer() == 1
+    nodes.pass_ms(node.context.config.raft_tick_ms)
     assert nodes.leader(b"k") != stopping
+    assert node.leaderships_to_transfer() == 0
+
+
+def test_a_node_that_shuts_down_transfers_the_leadership_of_the_meta_group() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.move_meta_leader("n2")
+    node = nodes.nodes["n2"]
+    node.resign(nodes.now)
+    assert node.leaderships_to_transfer()  # A transfer counts until it has finished.
+    nodes.run()
+    meta = node.raft.host.groups[int(node.layout.meta.keyspace_id), 0]
+    assert meta.leader in ("n1", "n3")
+    assert node.leaderships_to_transfer() == 0
+
+
+def test_a_node_has_nothing_to_transfer_if_the_other_nodes_shut_down_too() -> None:
+    nodes = RaftNodes(groups=1)
+    for follower in nodes.followers(b"k"):
+        nodes.nodes[follower].resign(nodes.now)
+        nodes.pass_ms(200)
+    leader = nodes.nodes[nodes.leader(b"k")]
+    leader.resign(nodes.now)
+    assert leader.leaderships_to_transfer() == 0
 
 
 def test_a_majority_of_full_disks_can_still_change_the_layout() -> None:

@@ -44,7 +44,7 @@ def router(services: Services) -> APIRouter:
 
     @routes.get("/readyz", response_model=model_of(ProbeResult))
     async def check_readiness() -> Response:
-        """Fail with 503 while the node rejects client requests because of its own state."""
+        """Fail with 503 while the node is stopping, or rejects requests because of its state."""
         for problem in services.admin.status().node.problems:
             if problem.kind in _NOT_READY:
                 reason = f"{services.node.header().node_id} {problem.message}"
