@@ -3,6 +3,7 @@
 import pytest
 
 from dynakv import limits
+from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ErrorResponse, PutRequest
 from dynakv.node.messages.peer import FailureReason
@@ -56,6 +57,21 @@ def test_a_write_that_is_on_its_way_to_the_disk_is_exported_completely() -> None
     nodes.wait_until(lambda: nodes.responses_to(call))
     export.accept(*nodes.responses_to(call))
     assert export.finish() == dict.fromkeys(KEYS, b"new")
+
+
+def test_the_group_writes_nothing_while_a_page_is_read() -> None:
+    nodes = filled()
+    export = GroupExport(nodes).step()
+    nodes.hold_disk("n2")
+    nodes.submit(export.request())
+    nodes.run()
+    nodes.submit(PutRequest("default", KEYS, [b"new"] * len(KEYS)))
+    nodes.run()
+    # A real disk reads in other threads, so a scan could otherwise see an unreported write.
+    assert [type(request.message) for request in nodes.held_disks["n2"]] == [ScanRecords]
+    nodes.release_disk("n2")
+    assert nodes.value(KEYS[0]) == b"new"
+    assert export.finish() == OLD
 
 
 def test_the_view_survives_a_change_of_leader_and_of_the_serving_node() -> None:
