@@ -19,6 +19,9 @@ DEFERRED_ROWS_MAX: Final = 4_096
 # Keys in one SQL statement and in one reader task.
 READ_KEYS_MAX: Final = 256
 
+# A scan first reads this many rows, and estimates from their size how many more fit in its page.
+SCAN_FIRST_CHUNK_ROWS: Final = 32
+
 # A reader task ends early when it has read values of this total size.
 READ_TASK_BYTES_MAX: Final = 4 << 20
 

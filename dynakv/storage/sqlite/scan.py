@@ -83,14 +83,19 @@ def scan_page(
     with connection:  # Row IDs are reused, so all statements need one snapshot.
         ids = _list_ids(connection, request)
         bytes_left, wanted = request.bytes_max, ids[: request.rows_max]
-        for start in range(0, len(wanted), limits.storage.READ_KEYS_MAX):
-            chunk = wanted[start : start + limits.storage.READ_KEYS_MAX]
-            found, found_sizes = _read_rows(connection, request, chunk, bytes_left, first=not start)
+        chunk_rows = limits.storage.SCAN_FIRST_CHUNK_ROWS
+        while chunk := wanted[len(records) : len(records) + chunk_rows]:
+            found, found_sizes = _read_rows(
+                connection, request, chunk, bytes_left, first=not records
+            )
             records += found
             sizes += found_sizes
             bytes_left -= sum(found_sizes)
             if len(found) < len(chunk):
                 break
+            # Reading a header decrypts its database page, so read only those that probably fit.
+            fitting = bytes_left * len(found) // max(sum(found_sizes), 1)
+            chunk_rows = min(max(fitting, 0) + 1, limits.storage.READ_KEYS_MAX)
     end = records[-1].key if len(records) < len(ids) else None
     if unflushed:
         records, end = _merge_unflushed(request, records, sizes, end, unflushed)
