@@ -55,7 +55,9 @@ _OPERATIONS: Final[dict[type, str]] = {
     RestoreRequest: "restore",
 }
 _READS: Final = ("get", "list", "count")
-_BULK: Final = ("export",)  # These slow operations would distort the latency in the node's status.
+# These operations are slow by design. They are left out of the latency in the node's status and of
+# the log of slow requests.
+_BULK: Final = ("export", "restore")
 
 Labels = tuple[str, str, str]  # The API, the operation and the keyspace.
 
@@ -161,7 +163,8 @@ class RequestStats:
             error = response.failure.kind
         elapsed_s = now_s - request.started_s
         self._record(request, response.entries, error, int(elapsed_s * 1e6), now_s)
-        if is_last and (request.error is not None or elapsed_s >= self._slow_s):
+        is_slow = elapsed_s >= self._slow_s and request.series.labels[1] not in _BULK
+        if is_last and (request.error is not None or is_slow):
             self._log(request, now_s)
 
     def record_refusal(self, request: TrackedRequest, error: ErrorKind, now_s: float) -> None:

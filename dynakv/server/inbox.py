@@ -83,7 +83,7 @@ class ClientQueue:
         # Writes wait for disks and reads usually do not, so they are queued separately.
         self._reads: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms)
         self._writes: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms, causes_fsync=True)
-        # The pages of a backup take long, and the requests of other clients must not wait for them.
+        # The pages of a backup or a restore are slow, and other requests must not wait for them.
         self._bulk: AdaptiveBatcher[QueuedRequest] = AdaptiveBatcher(now_ms)
         self._batchers = (self._reads, self._writes, self._bulk)
 
@@ -104,8 +104,10 @@ class ClientQueue:
         size_in_keys = _value_bytes(message) // limits.server.BYTES_PER_KEY
         if isinstance(message, GetRequest | ListRequest | CountRequest):
             batcher = self._reads
+        elif isinstance(message, ExportRequest | RestoreRequest):
+            batcher = self._bulk
         else:
-            batcher = self._bulk if isinstance(message, ExportRequest) else self._writes
+            batcher = self._writes
         timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
         if self._unanswered + count + size_in_keys > limits.server.CLIENT_KEYS_MAX:
             return False

@@ -1,15 +1,24 @@
-"""Tests for the limits of the peer request queue."""
+"""Tests for the limits of the peer request queue, and for the separation of client requests."""
 
 from math import inf
 
 import pytest
 
 from dynakv import limits
+from dynakv.core.caller import Api, Caller
 from dynakv.core.record import make_record
+from dynakv.node.messages.client import (
+    ClientRequest,
+    ExportRequest,
+    GetRequest,
+    PutRequest,
+    RestoreRequest,
+)
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
-from dynakv.server.inbox import PeerQueue
+from dynakv.observability.requests import RequestStats
+from dynakv.server.inbox import ClientQueue, PeerQueue
 from tests.support.driver import ignore
 
 HEARTBEAT, READ = PeerHeartbeatRequest(1, 2, 3), ReplicaReadRequest(1, 1, [b"k"] * 1000)
@@ -48,3 +57,18 @@ def test_a_response_reaches_its_callback_and_releases_its_keys() -> None:
     queue.respond(2, reply)
     assert responses == [reply]
     assert queue.unanswered() == 1_000
+
+
+def test_no_request_waits_for_an_unanswered_page_of_a_backup_or_a_restore() -> None:
+    stats = RequestStats(lambda _: True)
+    queue = ClientQueue(0, stats)
+    requests: list[ClientRequest] = [
+        ExportRequest("a", 1, 0),
+        RestoreRequest("a", 1, WRITE.records[:1]),
+        GetRequest("a", [b"k"]),
+        PutRequest("a", [b"k"], [b"v"]),
+        ExportRequest("a", 1, 1),
+    ]
+    for call_id, request in enumerate(requests):
+        assert queue.admit(call_id, request, ignore, stats.start(request, Caller(Api.GRPC), 0), 0)
+        assert [queued[0] for batch in queue.due_batches(0) for queued in batch] == [call_id]
