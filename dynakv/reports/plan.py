@@ -28,7 +28,8 @@ from dynakv.errors import UsageError
 from dynakv.reports.text import format_duration, format_size
 from dynakv.v1 import ring_pb2
 
-# The transfer rates of idle nodes, from the measurements in docs/operations/ring.md.
+# The assumed transfer rates of idle nodes. "Duration of a change" in docs/operations/ring.md
+# compares the resulting estimate with measured joins.
 _GROUPS_PER_S: Final = 25
 _BYTES_PER_S: Final = 4 << 20
 
