@@ -158,7 +158,7 @@ async def _find_resumable(
     try:
         found = await folder.read_document(PROGRESS_FILE, Manifest)
     except BackupError:
-        return None  # It has another key.
+        return None  # The checkpoint is unreadable, or it was written with another key.
     is_usable = (
         found.key_id == wanted.key_id
         and [k.settings for k in found.keyspaces] == [k.settings for k in wanted.keyspaces]
@@ -216,7 +216,12 @@ class _Export:
     async def _export_pages(
         self, settings: KeyspaceSettings, group: int, worker: int, chunks: list[Chunk]
     ) -> bool:
-        """Store a group and append to `chunks`. Return False if its Raft view was lost."""
+        """Store the pages of a group as chunks, and append those to `chunks`.
+
+        Returns:
+            False if the node has lost its consistent view of a Raft group. The caller must then
+            export the group again.
+        """
         request = backup_pb2.ExportGroupRequest(
             keyspace_id=int(settings.keyspace_id, 16), group=group
         )

@@ -25,22 +25,22 @@ class Reporter(Protocol):
     """The receiver of a job's messages to the user."""
 
     def progress(self, text: str, done: int, total: int) -> None:
-        """Show how far the job is."""
+        """Show the progress. `done` and `total` have the same unit, such as bytes."""
 
     def note(self, text: str) -> None:
-        """Show a message that stays."""
+        """Print a message, which later progress updates do not overwrite."""
 
 
 class Throttle:
-    """A limit on the average number of bytes per second. Idle time earns no credit."""
+    """A limit on the average number of bytes per second. Idle time allows no later burst."""
 
     def __init__(self, bytes_per_second: int) -> None:
-        """A limit of 0 means no limit."""
+        """Create a throttle. A rate of 0 means no limit."""
         self._bytes_per_second = bytes_per_second
         self._free_at_s = 0.0
 
     def reserve(self, size_bytes: int, now_s: float) -> float:
-        """Account for a transfer, and return the seconds until the earlier ones are paid for."""
+        """Count a transfer, and return the seconds by which the limit delays its start."""
         if not self._bytes_per_second:
             return 0.0
         start_s = max(now_s, self._free_at_s)
@@ -48,12 +48,15 @@ class Throttle:
         return start_s - now_s
 
     async def wait(self, size_bytes: int) -> None:
-        """Wait for the turn of a transfer."""
+        """Count a transfer, and wait until the limit allows it to start."""
         await asyncio.sleep(self.reserve(size_bytes, time.monotonic()))
 
 
 class Job:
-    """The resources of one backup or restore. It has one worker for each connection."""
+    """The connections, the throttle and the reporter of one backup or restore.
+
+    A job has one worker for each connection. A worker is identified by its index in `connections`.
+    """
 
     def __init__(
         self, connections: Sequence[Connection], bytes_per_second: int, reporter: Reporter
@@ -63,7 +66,15 @@ class Job:
         self.reporter = reporter
 
     async def call(self, method: str, request: object, worker: int = 0) -> Any:
-        """Call an idempotent RPC, and repeat it on other nodes while it fails for a passing reason.
+        """Call an idempotent RPC, and retry it on other nodes after a transient failure.
+
+        Args:
+            method: The name of the RPC, such as "ExportGroup".
+            request: Its protobuf request.
+            worker: The index of the connection to use.
+
+        Returns:
+            The protobuf response.
 
         Raises:
             UsageError: The cluster rejected the request.
@@ -93,7 +104,10 @@ class Job:
 async def run_workers(
     workers: int, items: Iterable[_Item], process: Callable[[_Item, int], Awaitable[None]]
 ) -> None:
-    """Call `process(item, worker)` for every item. The first error cancels all and is raised."""
+    """Call `process(item, worker)` for every item.
+
+    At most `workers` calls run at a time. The first error cancels the other calls and is raised.
+    """
     remaining = iter(items)
 
     async def work(worker: int) -> None:
@@ -112,7 +126,7 @@ class Checkpoints:
     """The schedule on which a job saves its progress. Saving takes at most a tenth of the time."""
 
     def __init__(self, save: Callable[[int], Awaitable[None]], interval_ms: int) -> None:
-        """`save` takes the number of the worker that calls it."""
+        """Create the schedule. `save` receives the index of the worker that calls it."""
         self._save = save
         self._interval_s = interval_ms / 1000
         self._due_s = time.monotonic() + self._interval_s

@@ -137,8 +137,9 @@ class _Directory(Location):
 def open_location(url: str, *, create: bool = False) -> Location:
     """Open a path, a `file://` URL or an `s3://bucket/prefix` URL.
 
-    S3 takes its settings from the usual `AWS_` environment variables. `create` creates a missing
-    directory, but never a bucket.
+    Args:
+        url: The path or URL. S3 takes its other settings from the `AWS_` environment variables.
+        create: Create the directory if it is missing. A bucket is never created.
 
     Raises:
         UsageError: The URL or an S3 setting is invalid.

@@ -112,7 +112,11 @@ class Manifest(Struct):
 
     @property
     def series(self) -> tuple[str, tuple[str, ...]]:
-        """The cluster and the selection. A backup supersedes only older ones of the same series."""
+        """The cluster ID and the selected keyspaces.
+
+        Backups for which both are equal form a series. A backup supersedes only older backups of
+        its own series.
+        """
         return self.cluster_id, self.selection
 
     def chunks(self) -> Iterator[Chunk]:
@@ -130,7 +134,7 @@ class _Version(Struct):
 class _Envelope(Struct):
     format: int
     sha256: str
-    seal: bytes | None
+    seal: bytes | None  # The encrypted path and hash, which authenticate the content.
     content: msgspec.Raw
 
 
@@ -153,7 +157,7 @@ def decode_document(
     """Reverse `encode_document`. Without a key, detect damage but not forgery.
 
     Raises:
-        BackupError: The file is damaged, has another format, or was not sealed with `key`.
+        BackupError: The file is damaged, has another format, or was not written with `key`.
     """
     try:
         version = msgspec.json.decode(stored, type=_Version).format

@@ -66,7 +66,7 @@ class BackupFolder:
         return f"{self.backup_id}/{file_name}"
 
     async def write_document(self, file_name: str, document: Struct) -> None:
-        """Create or replace a JSON file. Raise BackupError if it could not be read again."""
+        """Create or replace a JSON file. Raise BackupError if it exceeds the size limit."""
         stored = encode_document(document, self.path(file_name), self.key)
         if len(stored) > limits.storage.BACKUP_MANIFEST_BYTES_MAX:
             raise BackupError(
@@ -81,7 +81,7 @@ class BackupFolder:
         return decode_document(stored, kind, self.path(file_name), self.key)
 
     async def write_chunk(self, raw: bytes, records: int) -> Chunk:
-        """Compress, encrypt and store a serialized message with this number of records."""
+        """Compress, encrypt and store a serialized message that holds `records` records."""
         stored, digest = await asyncio.to_thread(self._pack, raw)
         assert max(len(raw), len(stored)) <= limits.storage.BACKUP_CHUNK_BYTES_MAX
         chunk = Chunk(secrets.token_hex(8), records, len(raw), len(stored), digest)

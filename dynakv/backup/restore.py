@@ -78,6 +78,12 @@ async def restore_backup(
 ) -> list[RestoredKeyspace]:
     """Restore a backup, or resume its restore, and return the keyspaces.
 
+    Args:
+        job: The connections to the cluster.
+        folder: The files of the backup, with their key if they are encrypted.
+        manifest: The manifest that `unlock_backup` has returned with `folder`.
+        options: The keyspaces to restore, and the settings to change.
+
     Raises:
         UsageError: The options are invalid, or a keyspace exists and `replace` is not set.
         RefusedError: The cluster was unavailable for too long.
@@ -136,7 +142,10 @@ def split_into_pages(records: Sequence[pb.BackupRecord]) -> Iterator[tuple[slice
 
 
 class _Import:
-    """The restore of one keyspace. Its checkpoint is the number of leading chunks written."""
+    """The restore of one keyspace.
+
+    Its checkpoint is the index of the first chunk that has not been written yet.
+    """
 
     def __init__(
         self,
@@ -170,7 +179,7 @@ class _Import:
             mode=settings.mode,
             default_level=None if settings.mode == "raft" else settings.default_level,
             default_ttl=timedelta(milliseconds=settings.default_ttl_ms),
-            # Number 0 always belongs to `default`, and a copy must not attract Redis clients.
+            # Number 0 always belongs to `default`, and a copy must not take the original's number.
             redis_db=(settings.redis_db or None) if self.name == settings.name else None,
         )
         # A checkpoint is valid only for this exact list of chunks.

@@ -13,7 +13,12 @@ _DAY_MS: Final = 86_400_000
 
 
 class Retention(NamedTuple):
-    """Keep the newest `last` complete backups (at least 1), and all of the last `days` days."""
+    """A retention policy. It keeps a backup if either rule applies.
+
+    Attributes:
+        last: Keep this many of the newest complete backups. It is at least 1.
+        days: Keep the finished backups that are younger than this many days.
+    """
 
     last: int
     days: int = 0
@@ -49,6 +54,9 @@ def select_expired(
 
 
 async def delete_backup(location: Location, backup_id: str) -> None:
-    """Delete a backup. The manifest goes first, so an interruption leaves an unfinished backup."""
+    """Delete a backup.
+
+    The manifest is deleted first, so an interruption leaves a backup that counts as unfinished.
+    """
     await location.delete(f"{backup_id}/{MANIFEST_FILE}")
     await location.delete_folder(backup_id)

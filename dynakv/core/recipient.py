@@ -13,7 +13,10 @@ CLUSTER_ID_HEADER: Final = "dynakv-cluster-id"
 
 
 class Recipient(NamedTuple):
-    """The intended recipient of a call. An empty `node_id` or a `cluster_id` of 0 means any."""
+    """The intended recipient of a call.
+
+    An empty `node_id` matches every node, and a `cluster_id` of 0 matches every cluster.
+    """
 
     node_id: str = ""
     cluster_id: int = 0

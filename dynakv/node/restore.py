@@ -42,7 +42,7 @@ class RestoreWriter:
     def __init__(
         self, ctx: Context, replica: Replica, on_missed: MissedWriteCallback, router: Router
     ) -> None:
-        """Write through `replica` and its peers in leaderless keyspaces, and else `router`."""
+        """Write to leaderless keyspaces through `replica`, and to Raft through `router`."""
         self._ctx = ctx
         self._replica = replica
         self._on_missed = on_missed
@@ -78,9 +78,10 @@ class RestoreWriter:
             self._propose(placement, group, command, entries, deadline_ms, respond)
 
     def _without_future_stamps(self, records: list[Record]) -> list[Record]:
-        """Replace the stamps that a cluster with a wrong clock has written by the current time.
+        """Replace each stamp that lies in the future with the current time.
 
-        Replicas would reject such a stamp, and it would make a Raft group expire keys too early.
+        A backup has such stamps if its cluster had a wrong clock. Replicas would reject them, and
+        they would make a Raft group expire keys too early.
         """
         ctx = self._ctx
         now_ms = ctx.clock.wall_now_ms()

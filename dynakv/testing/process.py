@@ -133,7 +133,7 @@ class NodeProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code of the latest run, minus the number of the signal that ended it, or None.
+        """The exit code of the latest run, or -N if the signal N ended it.
 
         It is None while the node runs and before its first start.
         """

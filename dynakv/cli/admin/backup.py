@@ -27,7 +27,13 @@ from dynakv.security.encryption import MasterKeys
 
 
 class JobOptions(NamedTuple):
-    """The cluster of a backup or restore, and the limits on its load. A rate of 0 is unlimited."""
+    """The cluster of a backup or restore, and the limits on the load that it causes.
+
+    Attributes:
+        endpoints: The gRPC addresses of some nodes.
+        bytes_per_second: The limit on uncompressed data. 0 means no limit.
+        parallel: The number of concurrent requests.
+    """
 
     endpoints: Sequence[str]
     bytes_per_second: int
@@ -61,7 +67,7 @@ async def create(
     resume: bool,
     json_output: bool,
 ) -> int:
-    """Create a backup, print it, prune its series, and return the exit code."""
+    """Create a backup, print it, apply `retention` to its series, and return the exit code."""
     key = None if key_file is None else MasterKeys.load(key_file).current
     location = open_location(url, create=True)
     async with _connect(options) as (job, cluster_id):

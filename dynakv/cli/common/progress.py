@@ -27,9 +27,13 @@ class ProgressDisplay:
         allow_bars: bool = True,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Without bars, a job prints at most one line per `line_interval_s`, and no repetitions.
+        """Create a display that draws bars if stderr is a terminal, and prints lines otherwise.
 
-        With an interval of 0, every new text is printed as it is, without an estimated time.
+        Args:
+            line_interval_s: The minimum time between two lines of one job. A line is never
+                repeated. With 0, every new text is printed, without an estimated time.
+            allow_bars: False prints lines even on a terminal.
+            clock: Returns a monotonic time in seconds.
         """
         self._interval_s = line_interval_s
         self._clock = clock

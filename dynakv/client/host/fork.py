@@ -44,7 +44,7 @@ class _Channels:
     """The gRPC channels that exist in this process, and the state of a fork in progress."""
 
     def __init__(self) -> None:
-        self.pids: WeakKeyDictionary[object, int] = WeakKeyDictionary()  # By channel.
+        self.pids: WeakKeyDictionary[object, int] = WeakKeyDictionary()  # Each channel's creator.
         self.loops: WeakKeyDictionary[ChannelPool, asyncio.AbstractEventLoop] = WeakKeyDictionary()
         self.lock = threads.create_lock()  # Held during a fork.
         self.suspended: list[tuple[ChannelPool, asyncio.AbstractEventLoop]] = []

@@ -3,7 +3,7 @@
 gevent's monkey patching turns every new `threading.Thread` into a greenlet. That breaks two
 threads. The client's event loop needs a thread of its own, because asyncio allows only one running
 loop per thread. gRPC's poller thread waits in C code, so as a greenlet it would block all other
-greenlets for ever. Under gevent, this module starts both as native threads, and lets a greenlet
+greenlets forever. Under gevent, this module starts both as native threads, and lets a greenlet
 wait for them without blocking the others.
 
 This module never imports gevent unless the application has done so.
@@ -110,7 +110,7 @@ def create_call_signal() -> Signal:
 
 
 class NativeThread:
-    """A daemon thread of the operating system, with the used part of `threading.Thread`'s API."""
+    """A daemon thread of the operating system, with a subset of `threading.Thread`'s API."""
 
     def __init__(self, target: Callable[[], object], **_: object) -> None:
         """Create a thread that will run `target`."""

@@ -35,9 +35,9 @@ from dynakv.errors import ErrorKind, Failure
 class BeginRestore(Struct, frozen=True, tag=True):
     """A request to create a staging keyspace, unless an earlier request has created it."""
 
-    settings: KeyspaceSettings  # With the final name.
+    settings: KeyspaceSettings  # These have the final name, not the staging name.
     source: str  # Identifies the data, so that only the same restore resumes.
-    replace: bool = False  # Allow that a keyspace has the final name.
+    replace: bool = False  # Begin even if a keyspace with the final name exists.
     timeout_ms: int = 0
 
 
@@ -87,7 +87,10 @@ def apply_restore_change(
 ) -> Layout | Failure:
     """Return the next layout, or the reason why the change is invalid.
 
-    `keyspace_id` is used only if the change creates a staging keyspace.
+    Args:
+        layout: The current layout.
+        change: The step of the restore.
+        keyspace_id: A new ID, which is used only if the change creates a staging keyspace.
     """
     if isinstance(change, BeginRestore):
         result = _begin(layout, change, keyspace_id)
@@ -163,7 +166,8 @@ def _finish(
 ) -> Layout | Failure:
     if (failure := _check_name_free(layout, settings.name, may_replace=change.replace)) is not None:
         return failure
-    # Redis clients of a replaced keyspace keep their number, and no other keyspace loses its own.
+    # The restored keyspace takes the Redis database number of the keyspace that it replaces.
+    # Otherwise it gets the number from the backup, unless another keyspace has that number.
     redis_db = None if settings.redis_db in layout.redis_databases() else settings.redis_db
     if (replaced := layout.keyspace(settings.name)) is not None:
         redis_db = replaced.settings.redis_db or redis_db

@@ -53,7 +53,7 @@ class ConfigDiagnostics:
             await asyncio.sleep(limits.security.SECRET_FILES_CHECK_INTERVAL_MS / 1000)
 
     async def check_files(self) -> None:
-        """Update `exposed_files`, and log a warning for each file that is new in it."""
+        """Update `exposed_files`, and log a warning for each newly exposed file."""
         exposed = await asyncio.to_thread(_find_world_readable, self._secret_files)
         for setting, path in exposed.items():
             if setting not in self.exposed_files:

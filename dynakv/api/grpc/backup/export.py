@@ -74,7 +74,8 @@ class ExportMethods:
         node = self._node
         state = node.layout().auth
         if node.access is None:
-            # Any client can call this node, so it must not reveal hashes from an earlier time.
+            # Authentication is off, so any client can make this call. The layout may still hold
+            # password hashes from a time when authentication was on.
             return pb.ExportAccountsResponse()
         if state is None or node.may_have_old_layout():
             reason = "nothing was read: this node's copy of the users may be out of date. Retry."

@@ -68,7 +68,8 @@ class OptimisticTransaction:
         self._watched = watched
         self._now_ms = conn.server.wall_ms()  # No key expires while the transaction runs.
         self._rows: dict[bytes, Record | None] = {}  # the private copy
-        # The checks of the keys that were fetched, and of those on which a command has depended.
+        # A check is a conditional read that fails if its key has changed. It stays in
+        # `_unused_checks` until a command depends on the key. The commit sends only `_checks`.
         self._unused_checks: dict[bytes, Read] = {}
         self._checks: list[Read] = []
         self._written: dict[bytes, bool] = {}  # True for a new value, False for only a new expiry
@@ -106,7 +107,8 @@ class OptimisticTransaction:
         for key in read_keys:
             if (check := self._unused_checks.pop(key, None)) is not None:
                 self._checks.append(check)
-        # Without previous records, a blind write counts even if the private copy lacks its key.
+        # With `return_previous=False`, `apply` records a blind write even if the private copy lacks
+        # its key.
         command = RaftCommand(self._now_ms << 16, 0, operations, return_previous=plan.previous)
         outcome = apply(command, 0, self._rows, None)
         ttls_ms = {operation.key: getattr(operation, "ttl_ms", 0) for operation in operations}

@@ -1,6 +1,7 @@
 """Locks that let the scripts on the same keys run one at a time on this node.
 
-The locks only prevent wasted attempts on a hot key. Atomicity does not depend on them.
+Scripts are optimistic transactions (`commands/optimistic.py`), so concurrent scripts on one key
+would conflict and start again. The locks only avoid that work. Atomicity does not depend on them.
 """
 
 import asyncio
@@ -60,6 +61,6 @@ class WaitingScripts:
             self._queues.pop(queue_id, None)
 
     def first(self, queue_id: Hashable) -> list[Any]:
-        """Return the oldest scripts of a queue, as many as can follow one script into a commit."""
+        """Return the oldest scripts of a queue that fit into one commit with a running script."""
         queue = self._queues.get(queue_id, {})
         return list(islice(queue, limits.redis.SHARED_COMMIT_SCRIPTS_MAX - 1))

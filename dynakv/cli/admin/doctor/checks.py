@@ -17,7 +17,8 @@ from dynakv.reports.text import format_duration, format_size, format_time
 from dynakv.v1 import raft_pb2, ring_pb2
 from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
 
-# A disk with less free space than this fraction, or than twice its reserve, is reported.
+# A disk is reported if its free space is below this fraction of its size, or below twice the
+# reserve at which the node rejects writes.
 DISK_FREE_SHARE_MIN: Final = 0.2
 # The limits of the median and of the 99th percentile of a node's commit durations, each with the
 # number of commits that makes the value meaningful.

@@ -63,7 +63,16 @@ class _Group(Struct, frozen=True):
 async def run(endpoints: list[str], nodes: str, wait_ms: int, *, json_output: bool) -> int:
     """Print whether the nodes can be stopped, and return the exit code.
 
-    Unless `wait_ms` is 0, repeat the check for that long while waiting can change the result.
+    Args:
+        endpoints: The gRPC addresses of some nodes.
+        nodes: The comma-separated IDs of the nodes to stop.
+        wait_ms: Repeat the check for this long, until the stop is safe or can never become safe.
+            0 checks once.
+        json_output: Print JSON instead of text.
+
+    Raises:
+        UnreachableError: No node has responded to the last check.
+        UsageError: A node is not a member of the cluster.
     """
     deadline_s = time.monotonic() + wait_ms / 1000
     last_reason = ""
@@ -224,7 +233,10 @@ def _has_too_few_replicas(group: _Group, stopping: Set[str]) -> bool:
 
 
 def _find_quorum_loss(group: _Group, stopping: Set[str]) -> str:
-    """Describe how the stop would harm a group, as a phrase after its name. Return "" if not."""
+    """Describe why the stop is unsafe for a group, or return "" if it is safe.
+
+    The result is a phrase that follows the group's name.
+    """
     if group.replicas.isdisjoint(stopping):
         return ""
     if not group.has_leader:
