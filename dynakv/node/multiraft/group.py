@@ -637,7 +637,7 @@ class RaftGroup:
             self.raft.send_pending_snapshots()
 
     def _update_export_scans(self, outcome: GroupWriteResult) -> None:
-        """Give the backups the old versions of changed rows, or abort them if those are missing."""
+        """Save the old versions of changed rows in each export, or end all if they are unknown."""
         if outcome.rows_before is None:
             self.export_scans.clear()
         else:

@@ -8,10 +8,11 @@ it may have been applied.
 The reply, even an error, is sent only after the commit has checked the script's reads. A client
 therefore never sees a result that was computed from an inconsistent view of the keys.
 
-Scripts that wait for the same keys share a commit. The first one runs its *followers* after itself
-in its own transaction. A hot key thus needs one read and one commit for many scripts.
+Scripts that wait for the same keys share a commit. The first script runs the others after itself
+in its own transaction, so they *piggyback* on its commit. A hot key thus needs one read and one
+commit for many scripts.
 
-A pipelined script can be a follower too. It stays in its connection's queue of waiting commands
+A pipelined script can piggyback too. It stays in its connection's queue of waiting commands
 until a shared commit gives it a reply. Without such a reply, it later starts as any command does.
 """
 
@@ -234,41 +235,42 @@ class _ScriptRun:
 
     async def _attempt(self, deadline: float) -> bytes | None:
         """Run all steps and commit them. Return the reply, or None if they must run again."""
-        # The followers are chosen before the read, which must not be older than their requests.
-        waiting = self._find_followers()
-        pipelined = [run.find_pipelined_followers() for run in (self, *waiting)]
+        # The other scripts are chosen before the read, which must not be older than their requests.
+        waiting = self._find_waiting()
+        pipelined = [run.find_pipelined_scripts() for run in (self, *waiting)]
         # Every script comes after the scripts that it waits for, so any prefix can be committed.
         candidates = list(
             islice(chain(waiting, *pipelined), limits.redis.SHARED_COMMIT_SCRIPTS_MAX - 1)
         )
-        followers: dict[_ScriptRun, bytes] | None = {}
+        piggybacked: dict[_ScriptRun, bytes] | None = {}
         transaction = OptimisticTransaction(self._conn, self._batches, self._watched)
         try:
             try:
                 async with asyncio.timeout_at(deadline):
                     await transaction.fetch(self._keys)
                     reply = await self._run_steps(transaction)
-                    followers = await self._run_followers(transaction, candidates)
+                    piggybacked = await self._run_piggybacked(transaction, candidates)
             except ScriptAbortedError as error:
                 transaction.discard_writes()
                 reply = replies.error(str(error))
-            if followers is None or not followers.keys() & waiting <= set(self._find_followers()):
+            # Start again if a piggybacked script has failed, or has stopped waiting meanwhile.
+            if piggybacked is None or not piggybacked.keys() & waiting <= set(self._find_waiting()):
                 return None
-            result = await _commit(transaction, followers)
+            result = await _commit(transaction, piggybacked)
         finally:
             transaction.close()
         if result is CommitResult.WATCH_FAILED:
             return self._null_array
         return reply if result is CommitResult.COMMITTED else None
 
-    def _find_followers(self) -> list["_ScriptRun"]:
+    def _find_waiting(self) -> list["_ScriptRun"]:
         """Return the waiting scripts that may share this script's commit, oldest first."""
         if not self._may_share:
             return []
         waiting = self._conn.server.scripts.waiting.first(self._queue_id)
-        return [run for run in waiting if run.can_follow]
+        return [run for run in waiting if run.can_piggyback]
 
-    def find_pipelined_followers(self) -> Iterator["_ScriptRun"]:
+    def find_pipelined_scripts(self) -> Iterator["_ScriptRun"]:
         """Yield the scripts with the same keys that directly follow this one on its connection."""
         if not self._may_share:
             return
@@ -284,30 +286,30 @@ class _ScriptRun:
                 return  # The command reports this error when it starts.
             yield _PipelinedRun(self._conn, waiting, call)
 
-    async def _run_followers(
+    async def _run_piggybacked(
         self, transaction: OptimisticTransaction, candidates: list["_ScriptRun"]
     ) -> dict["_ScriptRun", bytes] | None:
-        """Run followers for a limited time, and return their replies.
+        """Run the candidates in this transaction for a limited time, and return their replies.
 
         Return None if one of them exceeds a limit or fails. The transaction then holds a part of
-        its writes and must not be committed. That follower and this script later run alone.
+        its writes and must not be committed. That candidate and this script later run alone.
         """
         loop = asyncio.get_running_loop()
         end = loop.time() + limits.redis.SHARED_COMMIT_MS_MAX / 1000
-        followers = {}
+        piggybacked = {}
         for run in candidates:
             if loop.time() >= end:
                 break
             try:
-                followers[run] = await run._run_steps(transaction)  # noqa: SLF001
+                piggybacked[run] = await run._run_steps(transaction)  # noqa: SLF001
             except (CommandError, ScriptAbortedError):
                 self.stop_sharing()
                 run.stop_sharing()
                 return None
-        return followers
+        return piggybacked
 
     @property
-    def can_follow(self) -> bool:
+    def can_piggyback(self) -> bool:
         """True if this waiting script has not timed out and is not part of another commit."""
         return self._may_share and self._shared_reply is None and not self._lock_timeout.expired()
 
@@ -316,12 +318,12 @@ class _ScriptRun:
         self._may_share = False
 
     def begin_shared_commit(self) -> None:
-        """Stop this follower's timeout, because its writes may be applied from now on."""
+        """Stop this waiting script's timeout, because its writes may be applied from now on."""
         self._lock_timeout.reschedule(None)
         self._shared_reply = asyncio.get_running_loop().create_future()
 
     def end_shared_commit(self, reply: bytes | None) -> None:
-        """Give this follower its reply, or None if nothing was done and it must run again."""
+        """Give this waiting script its reply, or None if nothing was done and it must run again."""
         assert self._shared_reply is not None
         if not self._shared_reply.cancelled():
             self._shared_reply.set_result(reply)
@@ -375,7 +377,7 @@ class _ScriptRun:
 
 
 class _PipelinedRun(_ScriptRun):
-    """A follower that has not started, because it waits for an earlier script of its connection."""
+    """A script that has not started, because it waits for an earlier script of its connection."""
 
     def __init__(self, conn: ClientState, waiting: WaitingCommand, call: ScriptCall) -> None:
         super().__init__(conn, waiting.batches, waiting.slot, [call], (), b"".join)
@@ -395,19 +397,19 @@ class _PipelinedRun(_ScriptRun):
 
 
 async def _commit(
-    transaction: OptimisticTransaction, followers: dict[_ScriptRun, bytes]
+    transaction: OptimisticTransaction, piggybacked: dict[_ScriptRun, bytes]
 ) -> CommitResult:
-    """Commit a transaction, and pass its outcome on to the followers that ran in it."""
-    outcomes: Mapping[_ScriptRun, bytes | None] = dict.fromkeys(followers, _COMMIT_INTERRUPTED)
-    for run in followers:
+    """Commit a transaction, and pass its outcome on to the scripts that piggybacked on it."""
+    outcomes: Mapping[_ScriptRun, bytes | None] = dict.fromkeys(piggybacked, _COMMIT_INTERRUPTED)
+    for run in piggybacked:
         run.begin_shared_commit()
     try:
         result = await transaction.commit()
     except CommandError as error:
-        outcomes = dict.fromkeys(followers, replies.error(str(error)))
+        outcomes = dict.fromkeys(piggybacked, replies.error(str(error)))
         raise
     else:
-        outcomes = followers if result is CommitResult.COMMITTED else dict.fromkeys(followers)
+        outcomes = piggybacked if result is CommitResult.COMMITTED else dict.fromkeys(piggybacked)
         return result
     finally:
         for run, reply in outcomes.items():

@@ -316,7 +316,7 @@ class ClientState(Protocol):
         """Run a command once the earlier commands that conflict with it on a key are answered."""
 
     def successors(self, slot: ReplySlot) -> Iterator[WaitingCommand]:
-        """Yield a command that waits only for `slot`, one that waits only for that, and so on."""
+        """Yield the chain of commands after `slot`, in which each waits only for the one before."""
 
     def run_next(self, requests: list[Request]) -> None:
         """Run these requests before any others that have not been started yet."""

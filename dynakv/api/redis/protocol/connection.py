@@ -568,7 +568,7 @@ class Connection(asyncio.Protocol):
         self.close_after_replies()
 
     def successors(self, slot: ReplySlot) -> Iterator[WaitingCommand]:
-        """Yield a command that waits only for `slot`, one that waits only for that, and so on."""
+        """Yield the chain of commands after `slot`, in which each waits only for the one before."""
         return self._waiting.successors(slot)
 
     def run_next(self, requests: list[Request]) -> None:

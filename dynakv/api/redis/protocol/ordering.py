@@ -140,7 +140,7 @@ class WaitingCommands:
         return self._bytes < limits.redis.WAITING_BYTES_MAX
 
     def successors(self, slot: ReplySlot) -> Iterator[WaitingCommand]:
-        """Yield a command that waits only for `slot`, one that waits only for that, and so on."""
+        """Yield the chain of commands after `slot`, in which each waits only for the one before."""
         for command in self._commands:
             blockers = [blocker for blocker in command.blockers if blocker.reply is None]
             if len(blockers) == 1 and blockers[0] is slot:
