@@ -4,8 +4,9 @@ import subprocess
 from typing import Any
 
 import pytest
+import yaml
 
-from dynakv import limits
+from dynakv import __version__, limits
 from dynakv.server.config.load import load
 from dynakv.server.config.schema import ServerConfig
 from tests.deploy import chart
@@ -25,6 +26,11 @@ def node_config(manifests: chart.Manifests, monkeypatch: pytest.MonkeyPatch) -> 
         if name.startswith("DYNAKV__"):
             monkeypatch.setenv(name, value)
     return load().config
+
+
+def test_the_chart_has_the_version_of_the_package() -> None:
+    metadata = yaml.safe_load((chart.CHART / "Chart.yaml").read_text())
+    assert metadata["version"] == metadata["appVersion"] == __version__
 
 
 @pytest.mark.parametrize("values", [{}, chart.ALL_FEATURES])
