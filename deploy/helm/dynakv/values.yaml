@@ -1,4 +1,5 @@
 # The settings of the DynaKV chart. docs/operations/kubernetes.md explains how to install it.
+# NAME below is the name of the StatefulSet, and POD is the name of one of its pods.
 
 # The number of nodes. Remove a node from the ring before you lower this number.
 replicas: 3
@@ -16,11 +17,11 @@ insecure: false
 
 # The names of existing Secrets.
 secrets:
-  # Has ca.crt, and node.POD.crt and node.POD.key for every pod. The default is NAME-tls.
+  # A Secret with ca.crt, and node.POD.crt and node.POD.key for every pod. The default is NAME-tls.
   tls: ""
-  # Has `password`, the first password of the user `admin`. The default is NAME-admin.
+  # A Secret with `password`, the first password of the user `admin`. The default is NAME-admin.
   admin: ""
-  # Has master.key. If it is set, the nodes encrypt their data at rest.
+  # A Secret with master.key. If it is set, the nodes encrypt their data at rest.
   encryption: ""
 
 # Write the audit log to the folder `audit` of each volume.
@@ -84,7 +85,7 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
-  # Has `username` and `password` of a user with the permission `monitor`. The default is
+  # A Secret with `username` and `password` of a user with the permission `monitor`. The default is
   # NAME-monitor.
   secret: ""
 
