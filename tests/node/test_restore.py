@@ -173,6 +173,23 @@ def test_tombstone_gc_does_not_fence_off_the_remaining_records() -> None:
     assert contents(cluster) == RECORDS
 
 
+def test_tombstone_gc_keeps_the_old_records_that_a_replica_missed() -> None:
+    cluster = warm_cluster(config={"gc_interval_ms": 300, "gc_grace_ms": 400, "gc_pause_ms": 1})
+    keyspace_id = begin(cluster, Mode.LEADERLESS, groups=1)
+    cluster.unreachable.add("n1")
+    cluster.cut_pairs = {("n1", other) for other in cluster.nodes}
+    succeed(cluster, page(keyspace_id, RECORDS), "n2")
+    succeed(cluster, FinishRestore(keyspace_id, replace=True), "n2")
+    cluster.unreachable.clear()
+    cluster.cut_pairs.clear()
+    cluster.restart("n1")
+    cluster.pass_ms(1_500)
+    succeed(cluster, PutRequest("default", [RECORDS[0].key], [None]), "n2")
+    cluster.pass_ms(2_000)
+    assert cluster.nodes["n1"].context.metrics.gc_groups
+    assert all(contents(cluster, at) == RECORDS[1:] for at in cluster.nodes)
+
+
 @BOTH_MODES
 def test_a_node_can_join_during_a_restore(mode: Mode) -> None:
     cluster = warm_cluster(config={"repair_pause_ms": 0}, groups=1)
