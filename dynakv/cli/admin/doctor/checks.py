@@ -10,7 +10,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.address import is_loopback, parse_address
 from dynakv.core.store.disk_space import reserve_bytes
-from dynakv.core.topology.layout import META_NAME, meta_group_size
+from dynakv.core.topology.layout import META_NAME, STAGING_PREFIX, meta_group_size
 from dynakv.reports.cluster import ClusterStatus, Health
 from dynakv.reports.raft import build_reports
 from dynakv.reports.text import format_duration, format_size, format_time
@@ -344,6 +344,18 @@ def _check_backup(evidence: Evidence) -> Iterator[_Fault]:
         yield _Fault("", message, fix)
 
 
+def _check_restore(evidence: Evidence) -> Iterator[_Fault]:
+    layout = max(evidence.layouts.values(), key=lambda state: state.epoch)
+    for keyspace in layout.keyspaces:
+        if keyspace.name.startswith(STAGING_PREFIX):
+            message = f"keyspace {keyspace.name} holds an unfinished restore, which uses disk space"
+            fix = (
+                "If no restore is running, resume it with the same 'dynakv-admin backup restore'"
+                f" command, or abandon it with 'dynakv-admin keyspace drop {keyspace.name}'."
+            )
+            yield _Fault("", message, fix)
+
+
 # The checks by their stable names, in the order of the output. All except "health" need the status
 # of at least one node.
 CHECKS: Final[dict[str, Callable[[Evidence], Iterable[_Fault]]]] = {
@@ -359,4 +371,5 @@ CHECKS: Final[dict[str, Callable[[Evidence], Iterable[_Fault]]]] = {
     "security": _check_security,
     "repair": _check_repair,
     "backup": _check_backup,
+    "restore": _check_restore,
 }

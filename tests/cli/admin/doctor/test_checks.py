@@ -152,6 +152,15 @@ def test_findings_of_the_cluster(
     assert summarize(deployment.findings(check)) == [(severity, [])]
 
 
+def test_an_unfinished_restore_is_reported(deployment: Deployment) -> None:
+    layout = deployment.evidence().layouts["n2"]
+    layout.epoch += 1
+    layout.keyspaces.add(name="restoring:app")
+    (finding,) = deployment.findings("restore", layouts={"n2": layout})
+    assert finding.severity is WARNING
+    assert "keyspace drop restoring:app" in finding.fix
+
+
 def test_only_the_node_with_the_wrong_clock_is_named(deployment: Deployment) -> None:
     for view in deployment.views_of("n2"):
         view.clock_offset_ms = 400
