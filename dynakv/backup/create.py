@@ -161,6 +161,8 @@ async def _find_resumable(
         return None  # The checkpoint is unreadable, or it was written with another key.
     is_usable = (
         found.key_id == wanted.key_id
+        and wanted.started_ms - found.started_ms <= limits.storage.BACKUP_RESUME_AGE_MS_MAX
+        and not found.is_from_future(wanted.started_ms)
         and [k.settings for k in found.keyspaces] == [k.settings for k in wanted.keyspaces]
         and not find_missing_chunks(found, await location.files(found.backup_id))
     )
@@ -189,7 +191,9 @@ class _Export:
         await run_workers(len(job.connections), pending, self._export_group)
         if folder.key is not None:
             response = await job.call("ExportAccounts", backup_pb2.ExportAccountsRequest())
-            manifest.accounts = await folder.write_chunk(response.accounts.SerializeToString(), 0)
+            if response.accounts.users:
+                accounts = response.accounts.SerializeToString()
+                manifest.accounts = await folder.write_chunk(accounts, 0)
         if problem := find_missing_chunks(manifest, await folder.location.files(folder.backup_id)):
             raise BackupError(f"files were deleted during the backup: {problem}")
         manifest.finished_ms = wall_ms()

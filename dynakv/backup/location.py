@@ -145,11 +145,12 @@ def open_location(url: str, *, create: bool = False) -> Location:
         UsageError: The URL or an S3 setting is invalid.
         BackupError: The directory cannot be opened.
     """
-    if url and "://" not in url:
+    # A URL with a missing slash must not create a local directory that is named "s3:".
+    if url and "://" not in url and not url.lower().startswith(("s3:", "file:")):
         return _Directory(Path(url).absolute(), create=create)
     try:
         parts = urlsplit(url)
-        if parts.scheme == "file" and not parts.netloc and parts.path:
+        if parts.scheme == "file" and not parts.netloc and parts.path.startswith("/"):
             return _Directory(Path(unquote(parts.path)), create=create)
         if parts.scheme == "s3" and _BUCKET.fullmatch(parts.netloc):
             return Location(url, _open_bucket(parts.netloc, parts.path.strip("/")))

@@ -97,7 +97,7 @@ class Manifest(Struct):
         release: The version of DynaKV that started the backup.
         selection: The keyspaces that the user named, or empty for the whole cluster.
         key_id: The ID of the encryption key, if the backup is encrypted.
-        accounts: The users and roles. Only an encrypted backup has them.
+        accounts: The users and roles. Only an encrypted backup of a cluster with users has them.
     """
 
     backup_id: Annotated[str, Meta(pattern=BACKUP_ID.pattern)]
@@ -118,6 +118,10 @@ class Manifest(Struct):
         its own series.
         """
         return self.cluster_id, self.selection
+
+    def is_from_future(self, now_ms: int) -> bool:
+        """Return True if a wrong clock makes the backup look newer than later backups."""
+        return self.started_ms > now_ms + limits.storage.BACKUP_CLOCK_AHEAD_MS_MAX
 
     def chunks(self) -> Iterator[Chunk]:
         """Yield every chunk, including that of the users and roles."""

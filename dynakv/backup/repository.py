@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError, Message
 from msgspec import Struct
 
 from dynakv import limits
+from dynakv.backup.job import wall_ms
 from dynakv.backup.location import FileInfo, Location
 from dynakv.backup.manifest import (
     BACKUP_ID,
@@ -222,7 +223,13 @@ def _newest_finished(location: Location, entries: Sequence[BackupEntry]) -> Back
             f"{location.url} has backups of several clusters or of different sets of keyspaces."
             " Choose one with --id; see 'backup list'"
         )
-    return finished[-1]
+    newest = finished[-1]
+    if len(finished) > 1 and newest.manifest and newest.manifest.is_from_future(wall_ms()):
+        raise UsageError(
+            f"backup {newest.backup_id} has a start time in the future, so it may not be the newest"
+            " one. Check this machine's clock, and choose a backup with --id; see 'backup list'"
+        )
+    return newest
 
 
 async def unlock_backup(

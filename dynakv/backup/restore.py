@@ -18,9 +18,10 @@ from dynakv.backup.manifest import Chunk, KeyspaceBackup, Manifest
 from dynakv.backup.repository import BackupFolder
 from dynakv.backup.verify import read_records
 from dynakv.client.keyspaces import build_create_request
-from dynakv.core.topology.layout import STAGING_PREFIX
-from dynakv.errors import BackupError, DynaKVError, UsageError
+from dynakv.core.topology.restore import staging_name
+from dynakv.errors import DynaKVError, UsageError
 from dynakv.reports.text import format_size
+from dynakv.v1 import auth_pb2, keyspaces_pb2
 from dynakv.v1 import backup_pb2 as pb
 
 
@@ -62,9 +63,8 @@ def select_keyspaces(manifest: Manifest, options: RestoreOptions) -> dict[str, K
                 f" {', '.join(available)}"
             )
     if options.users and manifest.accounts is None:
-        raise UsageError(
-            f"backup {manifest.backup_id} has no users and roles, because it is not encrypted"
-        )
+        reason = "it is not encrypted" if manifest.key_id is None else "authentication was off"
+        raise UsageError(f"backup {manifest.backup_id} has no users and roles, because {reason}")
     selected = {name: available[name] for name in options.selection or available}
     if options.new_name is None:
         return selected
@@ -96,22 +96,51 @@ async def restore_backup(
     accounts = None
     if options.users and manifest.accounts is not None:
         accounts = await folder.read_chunk(manifest.accounts, pb.BackupAccounts)
-    for keyspace_import in imports:
-        await keyspace_import.begin()
+        await _require_authentication(job)
+    await _require_free_keyspaces(job, [keyspace_import.name for keyspace_import in imports])
+    staged: list[str] = []
     try:
         for keyspace_import in imports:
+            await keyspace_import.begin()
+            staged.append(staging_name(keyspace_import.name))
+        for keyspace_import in imports:
             await keyspace_import.write_records()
-    except BackupError as error:
-        staged = ", ".join(STAGING_PREFIX + keyspace_import.name for keyspace_import in imports)
-        raise BackupError(
-            f"{error}\nNothing was restored. Run the command again to resume, or abandon the"
-            f" restore with 'dynakv-admin keyspace drop' for: {staged}"
-        ) from None
-    if accounts is not None:
-        response = await job.call("RestoreAccounts", pb.RestoreAccountsRequest(accounts=accounts))
-        if response.kept_user:
-            job.reporter.note(f"note: your own user {response.kept_user} was left unchanged")
+        if accounts is not None:
+            await _restore_accounts(job, accounts)
+    except DynaKVError:
+        if staged:
+            job.reporter.note(
+                "no keyspace was restored. Run the command again to resume, or abandon the restore"
+                f" with 'dynakv-admin keyspace drop' for: {', '.join(staged)}"
+            )
+        raise
     return await _finish_all(job, imports)
+
+
+async def _require_authentication(job: Job) -> None:
+    try:
+        await job.call("ListUsers", auth_pb2.ListUsersRequest())
+    except UsageError:
+        job.reporter.note("nothing was restored, because --users cannot be used in this cluster")
+        raise
+
+
+async def _require_free_keyspaces(job: Job, names: Sequence[str]) -> None:
+    """Raise UsageError unless the cluster can have a staging keyspace for each of these names."""
+    listing = await job.call("ListKeyspaces", keyspaces_pb2.ListKeyspacesRequest())
+    needed = len({keyspace.name for keyspace in listing.keyspaces} | set(map(staging_name, names)))
+    if needed > limits.topology.KEYSPACES_MAX:
+        raise UsageError(
+            f"nothing was restored: the cluster would have {needed} keyspaces during the restore,"
+            f" but at most {limits.topology.KEYSPACES_MAX} are allowed. Restore fewer keyspaces at"
+            " a time with --keyspace, or drop a keyspace"
+        )
+
+
+async def _restore_accounts(job: Job, accounts: pb.BackupAccounts) -> None:
+    response = await job.call("RestoreAccounts", pb.RestoreAccountsRequest(accounts=accounts))
+    if response.kept_user:
+        job.reporter.note(f"note: your own user {response.kept_user} was left unchanged")
 
 
 async def _finish_all(job: Job, imports: Sequence["_Import"]) -> list[RestoredKeyspace]:

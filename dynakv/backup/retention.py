@@ -32,13 +32,14 @@ def select_expired(
     Each series is counted separately, so the backups of a new, empty cluster never displace those
     of the cluster that was lost. Only complete backups count. An unfinished backup is deleted when
     a newer one is complete and no command has written to it recently. A backup with an unreadable
-    manifest is kept, because it may have a newer format.
+    manifest is kept, because it may have a newer format. A backup with a start time in the future
+    is kept and does not count, because it may be older than the others.
     """
     assert retention.last >= 1
     newer_complete: Counter[object] = Counter()
     expired = []
     for entry in reversed(entries):
-        if entry.manifest is None:
+        if entry.manifest is None or entry.manifest.is_from_future(now_ms):
             continue
         newer = newer_complete[entry.manifest.series]
         if entry.state is BackupState.UNFINISHED:

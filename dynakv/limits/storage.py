@@ -190,6 +190,13 @@ RESTORE_CHECKPOINT_MS: Final = 10_000
 # is worth more than the saved work, and pruning may delete the unfinished one.
 BACKUP_RESUME_MS_MAX: Final = 3_600_000
 
+# An unfinished backup is also resumed only within this time of its start. Every attempt writes to
+# it, so a scheduler's retries would otherwise complete it with shard groups that are days old.
+BACKUP_RESUME_AGE_MS_MAX: Final = 86_400_000
+
+# A backup whose start time is further in the future than this was made with a wrong clock.
+BACKUP_CLOCK_AHEAD_MS_MAX: Final = 60_000
+
 # The time limit of one request to a node, and the time for which failed requests are repeated. The
 # second covers an election or the restart of a node.
 BACKUP_REQUEST_TIMEOUT_MS: Final = 30_000

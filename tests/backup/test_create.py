@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from dynakv import limits
+from dynakv.backup import create
+from dynakv.backup.job import wall_ms
 from dynakv.errors import BackupError, RefusedError, UsageError
 from dynakv.security.encryption import EncryptionKey
 from dynakv.v1 import backup_pb2 as pb
@@ -69,6 +71,17 @@ def test_a_backup_that_no_longer_fits_is_not_resumed(tmp_path: Path, change: str
         resume=change != "flag",
     )
     assert manifest.backup_id != backup_id
+
+
+@pytest.mark.parametrize("days", [-3, 3])
+def test_recent_attempts_do_not_keep_a_backup_from_another_day_resumable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: int
+) -> None:
+    cluster = FakeCluster(40)
+    with monkeypatch.context() as patch:
+        patch.setattr(create, "wall_ms", lambda: wall_ms() + days * 86_400_000)
+        backup_id = interrupt_backup(cluster, tmp_path)
+    assert cluster.back_up(tmp_path).backup_id != backup_id
 
 
 def test_a_group_starts_again_if_its_raft_view_is_lost(tmp_path: Path) -> None:

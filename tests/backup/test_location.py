@@ -39,3 +39,12 @@ def test_files_are_synced_private_and_read_up_to_a_limit(
     assert asyncio.run(location.read("a/c", 5)) is None
     with pytest.raises(BackupError, match="at most 4"):
         asyncio.run(location.read("a/b", 4))
+
+
+@pytest.mark.parametrize("url", ["s3:/bucket/prefix", "s3:bucket", "S3:/bucket", "file:backups"])
+def test_a_mistyped_url_is_not_taken_for_a_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, url: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(UsageError, match="must be a directory"):
+        open_location(url, create=True)

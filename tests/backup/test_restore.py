@@ -10,10 +10,14 @@ from typing import Any
 import pytest
 import zstandard
 
+from dynakv import limits
+from dynakv.backup import create
+from dynakv.backup.job import wall_ms
 from dynakv.backup.location import open_location
 from dynakv.backup.repository import BackupFolder
 from dynakv.backup.restore import split_into_pages
 from dynakv.backup.verify import verify_backup
+from dynakv.core.topology.restore import staging_name
 from dynakv.errors import BackupError, UsageError
 from dynakv.security.encryption import EncryptionKey, MasterKeys
 from dynakv.v1 import backup_pb2 as pb
@@ -176,6 +180,66 @@ def test_the_newest_backup_is_not_guessed_among_several_clusters(tmp_path: Path)
     FakeCluster(0).back_up(tmp_path, cluster_id=2)
     with pytest.raises(UsageError, match="--id"):
         FakeCluster().restore(tmp_path)
+
+
+def test_a_backup_from_a_fast_clock_does_not_pass_for_the_newest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(create, "wall_ms", lambda: wall_ms() + 86_400_000)
+        FakeCluster(1).back_up(tmp_path)
+    FakeCluster().restore(tmp_path)  # The only backup is not ambiguous.
+    FakeCluster(2).back_up(tmp_path)
+    with pytest.raises(UsageError, match="future"):
+        FakeCluster().restore(tmp_path)
+
+
+def test_no_data_is_written_if_the_users_cannot_be_restored(tmp_path: Path) -> None:
+    target, keys = FakeCluster(names=()), new_keys()
+    FakeCluster(4).back_up(tmp_path, key=keys.current)
+
+    def reject(method: str, request: Any) -> None:
+        if method in ("ListUsers", "RestoreAccounts"):
+            raise UsageError("authentication is off")
+
+    target.intercept = reject
+    with pytest.raises(UsageError, match="authentication is off"):
+        target.restore(tmp_path, keys, users=True)
+    assert not target.staged
+
+
+def test_a_backup_of_a_cluster_without_authentication_has_no_users(tmp_path: Path) -> None:
+    source, keys = FakeCluster(1), new_keys()
+    source.accounts = pb.BackupAccounts()
+    source.back_up(tmp_path, key=keys.current)
+    with pytest.raises(UsageError, match="no users"):
+        FakeCluster().restore(tmp_path, keys, users=True)
+
+
+def test_a_restore_does_not_begin_without_room_for_all_staging_keyspaces(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    FakeCluster(1).back_up(tmp_path)
+    monkeypatch.setattr(limits.topology, "KEYSPACES_MAX", 3)
+    target = FakeCluster()
+    with pytest.raises(UsageError, match="--keyspace"):
+        target.restore(tmp_path, replace=True)
+    assert not target.staged
+    FakeCluster(names=("default", "restoring:default")).restore(tmp_path, replace=True)
+
+
+def test_a_rejected_restore_names_the_staging_keyspaces_that_it_leaves(tmp_path: Path) -> None:
+    name, target = "n" * limits.topology.KEYSPACE_NAME_BYTES_MAX, FakeCluster(names=())
+    FakeCluster(1, (name, "other")).back_up(tmp_path)
+
+    def reject(method: str, request: Any) -> None:
+        if method == "BeginRestore" and request.keyspace.name == "other":
+            raise UsageError("rejected")
+
+    target.intercept = reject
+    with pytest.raises(UsageError, match="rejected"):
+        target.restore(tmp_path)
+    assert target.notes[-1].endswith(f"for: {staging_name(name)}")
 
 
 def test_pages_are_limited_in_records_and_bytes() -> None:

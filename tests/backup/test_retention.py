@@ -46,6 +46,11 @@ def test_an_unfinished_backup_that_may_still_be_running_is_kept() -> None:
     assert select_expired([make_entry("u", 0), make_entry("c", 1)], Retention(1), 60_000) == []
 
 
+def test_a_backup_from_a_fast_clock_does_not_displace_the_newest() -> None:
+    old, newest, ahead = (make_entry("c", day * DAY_MS) for day in (0, 1, 9))
+    assert select_expired([old, newest, ahead], Retention(1), 2 * DAY_MS) == [old]
+
+
 def test_deleting_a_backup_leaves_everything_else(tmp_path: Path) -> None:
     first, second = (FakeCluster(1).back_up(tmp_path).backup_id for _ in range(2))
     (tmp_path / first / "link").symlink_to(tmp_path / second)

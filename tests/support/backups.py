@@ -88,6 +88,9 @@ class FakeCluster:
     def ExportAccounts(self, request: Any) -> Any:
         return pb.ExportAccountsResponse(accounts=self.accounts)
 
+    def ListUsers(self, request: Any) -> None:
+        pass
+
     def RecordBackup(self, request: Any) -> None:
         pass
 

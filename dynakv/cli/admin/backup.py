@@ -239,10 +239,11 @@ def _totals(manifest: Manifest) -> tuple[int, int, int]:
 
 def _summarize(manifest: Manifest) -> str:
     keys, raw_bytes, stored_bytes = _totals(manifest)
-    encryption = "not encrypted" if manifest.key_id is None else "encrypted, with users and roles"
+    encryption = "not encrypted" if manifest.key_id is None else "encrypted"
+    users = "" if manifest.accounts is None else ", with users and roles"
     return (
         f"{_count_keys(keys)}, {format_size(raw_bytes)} stored in {format_size(stored_bytes)},"
-        f" {encryption}"
+        f" {encryption}{users}"
     )
 
 
