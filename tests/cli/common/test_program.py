@@ -34,10 +34,11 @@ def commands_of(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tupl
 
 
 @pytest.mark.parametrize("app", [cli, admin])
-def test_every_command_takes_the_connection_options(app: typer.Typer) -> None:
+def test_every_command_that_connects_takes_the_connection_options(app: typer.Typer) -> None:
+    offline = [("backup", "list"), ("backup", "verify"), ("backup", "prune")]
     for path, command in commands_of(typer.main.get_group(app)):
         names = {name for parameter in command.params for name in parameter.opts}
-        assert {"--endpoints", "--timeout"} <= names, path
+        assert ({"--endpoints", "--timeout"} <= names) == (path not in offline), path
 
 
 @pytest.mark.parametrize(
