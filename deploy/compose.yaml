@@ -47,7 +47,7 @@ x-node: &node
       condition: service_completed_successfully
   # Nodes exit with code 0 when the host shuts down, so "on-failure" would not restart them at boot.
   restart: unless-stopped
-  stop_grace_period: 20s
+  stop_grace_period: 30s
   ulimits:
     nofile: 65536
   healthcheck:
