@@ -226,6 +226,8 @@ class NodeProcess:
         """
         if self.running:
             raise UsageError(f"node {self.node_id} is already running")
+        # The user's configuration file may belong to a real cluster.
+        inherited = {name: value for name, value in os.environ.items() if name != "DYNAKV_CONFIG"}
         command = [*prefix, sys.executable, *self.program, "start", "--until-stdin-closes"]
         command += self.arguments if arguments is None else arguments
         with self.log_file.open("ab") as log:
@@ -236,7 +238,7 @@ class NodeProcess:
                 stdout=log,
                 stderr=log,
                 process_group=0,
-                env={**os.environ, **self.env, **(env or {})},
+                env={**inherited, **self.env, **(env or {})},
             )
         self._runs.append(_Run(process, log_offset))
         self._is_paused = False

@@ -84,6 +84,7 @@ def test_the_ports_of_a_stopped_node_are_not_assigned_again(
 @pytest.mark.slow
 def test_nodes_can_be_killed_paused_and_partitioned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DYNAKV_CA_FILE", "/of/another/cluster.crt")
+    monkeypatch.setenv("DYNAKV_CONFIG", "/of/another/cluster.toml")
     with Cluster(nodes=3, settings={"limits.value_bytes_max": 1_000}) as cluster:
         client = cluster.client(timeout=TIMEOUT_S)
         impatient = cluster.client(via="n1", timeout=0.3)
