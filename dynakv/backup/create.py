@@ -5,7 +5,9 @@ A resumed backup keeps its start time, so it still has every write acknowledged 
 """
 
 import asyncio
+import re
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
@@ -39,8 +41,11 @@ from dynakv.errors import (
 )
 from dynakv.reports.text import format_size, format_time
 from dynakv.security.encryption import EncryptionKey
-from dynakv.v1 import backup_pb2, keyspaces_pb2
+from dynakv.v1 import backup_pb2, keyspaces_pb2, node_status_pb2
 from dynakv.version import __version__
+
+# The cluster stores the name of its last backup, which is the backup's ID and its history ID.
+_RECORDED_NAME: Final = re.compile(r"\S+ history ([0-9a-f]{6})")
 
 
 async def create_backup(
@@ -68,8 +73,9 @@ async def create_backup(
         BackupError: The location failed.
     """
     started_ms = wall_ms()
+    backup_id = new_backup_id(started_ms)
     manifest = Manifest(
-        backup_id=new_backup_id(started_ms),
+        backup_id=backup_id,
         cluster_id=f"{cluster_id:016x}",
         started_ms=started_ms,
         finished_ms=0,
@@ -77,6 +83,7 @@ async def create_backup(
         selection=tuple(sorted(set(selection))),
         key_id=None if key is None else key.key_id,
         keyspaces=[KeyspaceBackup(s) for s in await _select_keyspaces(job, selection)],
+        history_id=await _fetch_history_id(job) or backup_id.rpartition("-")[2],
     )
     if resume and (unfinished := await _find_resumable(location, manifest, key)):
         manifest = unfinished
@@ -91,15 +98,30 @@ async def create_backup(
     except UsageError as error:
         # The command was valid, but a keyspace may have been dropped. A scheduler should retry.
         raise RefusedError(f"the backup failed: {error}\nRun the command again") from None
+    await _record_backup(job, manifest)
+    return manifest
+
+
+async def _record_backup(job: Job, manifest: Manifest) -> None:
     request = backup_pb2.RecordBackupRequest(
-        name=manifest.backup_id, started_ms=manifest.started_ms
+        name=f"{manifest.backup_id} history {manifest.history_id}", started_ms=manifest.started_ms
     )
     try:
         await job.call("RecordBackup", request)
     except RefusedError as error:
         reason = str(error).partition("\n")[0]
         job.reporter.note(f"warning: the backup is complete, but its metric is not set: {reason}")
-    return manifest
+
+
+async def _fetch_history_id(job: Job) -> str | None:
+    """Return the history ID of the cluster's last backup, or None if it has recorded none."""
+    request = node_status_pb2.GetNodeStatusRequest()
+    nodes = [
+        await job.call("GetNodeStatus", request, worker) for worker in range(len(job.connections))
+    ]
+    newest = max(nodes, key=lambda node: node.last_backup_started_ms)
+    match = _RECORDED_NAME.fullmatch(newest.last_backup_name)
+    return match[1] if match else None
 
 
 async def fetch_keyspaces(job: Job) -> Sequence[KeyspaceInfo]:
@@ -149,7 +171,7 @@ async def _find_resumable(
 ) -> Manifest | None:
     """Return the checkpoint of an unfinished backup that can take the place of `wanted`."""
     entries = await list_backups(location)
-    series = [e for e in entries if e.manifest is not None and e.manifest.series == wanted.series]
+    series = [e for e in entries if e.manifest is not None and _is_same_job(e.manifest, wanted)]
     if not series or series[-1].state is not BackupState.UNFINISHED:
         return None
     if wanted.started_ms - series[-1].modified_ms > limits.storage.BACKUP_RESUME_MS_MAX:
@@ -167,6 +189,13 @@ async def _find_resumable(
         and not find_missing_chunks(found, await location.files(found.backup_id))
     )
     return found if is_usable else None
+
+
+def _is_same_job(found: Manifest, wanted: Manifest) -> bool:
+    # Each attempt at a cluster's first backup chooses its own history ID.
+    if found.is_first and wanted.is_first:
+        return found.scope == wanted.scope
+    return found.series == wanted.series
 
 
 class _Export:

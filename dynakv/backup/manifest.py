@@ -98,6 +98,9 @@ class Manifest(Struct):
         selection: The keyspaces that the user named, or empty for the whole cluster.
         key_id: The ID of the encryption key, if the backup is encrypted.
         accounts: The users and roles. Only an encrypted backup of a cluster with users has them.
+        history_id: The random end of the ID of the cluster's first backup. It distinguishes a
+            rebuilt cluster from its predecessor, because the same member list gives the same
+            cluster ID.
     """
 
     backup_id: Annotated[str, Meta(pattern=BACKUP_ID.pattern)]
@@ -109,15 +112,31 @@ class Manifest(Struct):
     key_id: _Hex16 | None
     keyspaces: Annotated[list[KeyspaceBackup], Meta(max_length=limits.topology.KEYSPACES_MAX)]
     accounts: Chunk | None = None
+    history_id: Annotated[str, Meta(pattern=r"\A([0-9a-f]{6})?\Z")] = ""
+
+    @property
+    def cluster(self) -> str:
+        """The cluster ID and the history ID, as the commands print them."""
+        return f"{self.cluster_id}-{self.history_id}" if self.history_id else self.cluster_id
+
+    @property
+    def is_first(self) -> bool:
+        """True if the cluster had no record of a complete backup when this one started."""
+        return self.backup_id.endswith(f"-{self.history_id}")
+
+    @property
+    def scope(self) -> tuple[str, tuple[str, ...]]:
+        """The cluster ID and the selection. All attempts at a first backup have the same scope."""
+        return self.cluster_id, self.selection
 
     @property
     def series(self) -> tuple[str, tuple[str, ...]]:
-        """The cluster ID and the selected keyspaces.
+        """The cluster and the selected keyspaces.
 
         Backups for which both are equal form a series. A backup supersedes only older backups of
         its own series.
         """
-        return self.cluster_id, self.selection
+        return self.cluster, self.selection
 
     def is_from_future(self, now_ms: int) -> bool:
         """Return True if a wrong clock makes the backup look newer than later backups."""

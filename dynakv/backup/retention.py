@@ -37,6 +37,7 @@ def select_expired(
     """
     assert retention.last >= 1
     newer_complete: Counter[object] = Counter()
+    complete_scopes = set()
     expired = []
     for entry in reversed(entries):
         if entry.manifest is None or entry.manifest.is_from_future(now_ms):
@@ -44,13 +45,15 @@ def select_expired(
         newer = newer_complete[entry.manifest.series]
         if entry.state is BackupState.UNFINISHED:
             is_idle = now_ms - entry.modified_ms > limits.storage.BACKUP_RESUME_MS_MAX
-            is_expired = newer > 0 and is_idle
+            is_expired = entry.manifest.scope in complete_scopes and is_idle
         else:
             is_old = now_ms - entry.manifest.started_ms >= retention.days * _DAY_MS
             is_expired = newer >= retention.last and is_old
         if is_expired:
             expired.append(entry)
-        newer_complete[entry.manifest.series] += entry.state is BackupState.COMPLETE
+        if entry.state is BackupState.COMPLETE:
+            newer_complete[entry.manifest.series] += 1
+            complete_scopes.add(entry.manifest.scope)
     return expired[::-1]
 
 

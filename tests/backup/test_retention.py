@@ -7,8 +7,9 @@ import pytest
 
 from dynakv.backup.location import open_location
 from dynakv.backup.manifest import Manifest
-from dynakv.backup.repository import BackupEntry, BackupState
+from dynakv.backup.repository import BackupEntry, BackupState, list_backups
 from dynakv.backup.retention import Retention, delete_backup, select_expired
+from dynakv.errors import UsageError
 from tests.support.backups import FakeCluster
 
 DAY_MS = 86_400_000
@@ -49,6 +50,24 @@ def test_an_unfinished_backup_that_may_still_be_running_is_kept() -> None:
 def test_a_backup_from_a_fast_clock_does_not_displace_the_newest() -> None:
     old, newest, ahead = (make_entry("c", day * DAY_MS) for day in (0, 1, 9))
     assert select_expired([old, newest, ahead], Retention(1), 2 * DAY_MS) == [old]
+
+
+def test_a_rebuilt_cluster_with_the_same_id_displaces_no_backup(tmp_path: Path) -> None:
+    lost, rebuilt = FakeCluster(1), FakeCluster(0)
+    backups = [cluster.back_up(tmp_path) for cluster in (lost, lost, rebuilt, rebuilt)]
+    entries = asyncio.run(list_backups(open_location(str(tmp_path))))
+    expired = select_expired(entries, Retention(1), backups[-1].finished_ms + DAY_MS)
+    kept = [entry.manifest for entry in entries if entry not in expired]
+    assert sorted(m.history_id for m in kept if m) == sorted(m.history_id for m in backups[::2])
+    with pytest.raises(UsageError, match="--id"):
+        rebuilt.restore(tmp_path, replace=True)
+
+
+def test_an_abandoned_first_backup_is_deleted_although_it_has_another_history() -> None:
+    abandoned, complete = make_entry("u", 0), make_entry("c", 1)
+    assert abandoned.manifest is not None
+    abandoned.manifest.history_id = "abcdef"
+    assert select_expired([abandoned, complete], Retention(1), DAY_MS) == [abandoned]
 
 
 def test_deleting_a_backup_leaves_everything_else(tmp_path: Path) -> None:

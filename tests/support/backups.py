@@ -13,7 +13,7 @@ from dynakv.backup.repository import select_backup, unlock_backup
 from dynakv.backup.restore import RestoreOptions, restore_backup
 from dynakv.security.encryption import MasterKeys
 from dynakv.v1 import backup_pb2 as pb
-from dynakv.v1 import keyspaces_pb2, ring_pb2
+from dynakv.v1 import keyspaces_pb2, node_status_pb2, ring_pb2
 
 PAGE_RECORDS = 3
 GROUPS = 4
@@ -38,6 +38,7 @@ class FakeCluster:
         }
         self.accounts = pb.BackupAccounts(users=[pb.BackupUser(name="ann", password_hash="h")])
         self.calls: list[tuple[str, Any]] = []
+        self.status = node_status_pb2.GetNodeStatusResponse()
         self.notes: list[str] = []
         self.intercept: Callable[[str, Any], Any] = lambda method, request: None
         self.staged: dict[int, tuple[pb.BeginRestoreRequest, dict[bytes, pb.BackupRecord]]] = {}
@@ -92,7 +93,11 @@ class FakeCluster:
         pass
 
     def RecordBackup(self, request: Any) -> None:
-        pass
+        self.status.last_backup_name = request.name
+        self.status.last_backup_started_ms = request.started_ms
+
+    def GetNodeStatus(self, request: Any) -> Any:
+        return self.status
 
     def BeginRestore(self, request: pb.BeginRestoreRequest) -> Any:
         known = (i for i, (begin, _) in self.staged.items() if begin == request)

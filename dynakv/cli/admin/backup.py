@@ -85,12 +85,20 @@ async def create(
         )
     if retention is not None:
         for entry in select_expired(await repository.list_backups(location), retention, wall_ms()):
-            # The new backup can look older than others if the clock of an earlier run was ahead.
-            is_same_series = entry.manifest is not None and entry.manifest.series == manifest.series
-            if is_same_series and entry.backup_id != manifest.backup_id:
+            if _is_superseded(entry, manifest):
                 await delete_backup(location, entry.backup_id)
                 terminal.print_stderr(f"deleted backup {entry.backup_id}")
     return 0
+
+
+def _is_superseded(entry: BackupEntry, new: Manifest) -> bool:
+    """Return True if the command that created `new` may prune the expired backup `entry`."""
+    # The new backup can look older than others if the clock of an earlier run was ahead.
+    if entry.manifest is None or entry.backup_id == new.backup_id:
+        return False
+    if entry.state is BackupState.UNFINISHED:
+        return entry.manifest.scope == new.scope
+    return entry.manifest.series == new.series
 
 
 async def show(url: str, *, json_output: bool) -> int:
@@ -168,8 +176,10 @@ async def restore(
                 f"the cluster already has these keyspaces: {', '.join(existing)}. Add --replace"
                 " --yes to replace them, or restore a copy with --keyspace NAME --as NEW_NAME"
             )
+        if manifest.accounts is not None and not choices.users and not choices.selection:
+            job.reporter.note("note: the backup has users and roles, which only --users restores")
         job.reporter.note(
-            f"restoring backup {manifest.backup_id} of cluster {manifest.cluster_id}, which"
+            f"restoring backup {manifest.backup_id} of cluster {manifest.cluster}, which"
             f" started at {format_time(manifest.started_ms)}"
         )
         restored = await restore_backup(job, folder, manifest, choices)
@@ -259,7 +269,7 @@ def _table_row(entry: BackupEntry) -> list[str]:
         f"{keys:,}",
         format_size(stored_bytes),
         "no" if manifest.key_id is None else "yes",
-        manifest.cluster_id,
+        manifest.cluster,
         ",".join(keyspace.settings.name for keyspace in manifest.keyspaces),
     ]
 
@@ -273,6 +283,7 @@ def _json_fields(entry: BackupEntry) -> dict[str, Any]:
     return {
         **fields,
         "cluster_id": manifest.cluster_id,
+        "history_id": manifest.history_id,
         "started": format_time(manifest.started_ms),
         "finished": format_time(manifest.finished_ms) if manifest.finished_ms else None,
         "release": manifest.release,

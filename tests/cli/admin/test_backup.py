@@ -19,7 +19,8 @@ def run(*arguments: object) -> int:
 def test_list_verify_and_prune(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     key_file = tmp_path / "key"
     key = create_master_key(key_file)
-    old, new = (FakeCluster(1).back_up(tmp_path, key=key) for _ in range(2))
+    cluster = FakeCluster(1)
+    old, new = (cluster.back_up(tmp_path, key=key) for _ in range(2))
     assert run("verify", "--from", tmp_path) == 0
     assert "only the checksums" in capsys.readouterr().err
     assert run("verify", "--from", tmp_path, "--backup-key-file", key_file) == 0
