@@ -240,7 +240,10 @@ class _Joiner:
         self._last_event, self._last_event_s = event, now_s
         node_id = self._member.node_id
         if event == "join_awaiting_approval":
-            action = f"run `dynakv-admin join {node_id}`, then `dynakv-admin ring apply`"
+            action = (
+                f"run `dynakv-admin join {node_id}` or `dynakv-admin replace OLD_NODE {node_id}`,"
+                " then `dynakv-admin ring apply`"
+            )
             log.info(event, node_id=node_id, waits_for=reason, action=action)
         else:
             log.warning(event, node_id=node_id, reason=reason)

@@ -5,6 +5,7 @@ The commands import `security/ca.py` when they run, so that `--help` is fast.
 
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -90,8 +91,14 @@ def create_node(
         ),
     ] = None,
     cluster_name: Annotated[
-        str, typer.Option("--cluster-name", metavar="NAME", help="Name of the node's cluster.")
-    ] = "default",
+        str | None,
+        typer.Option(
+            "--cluster-name",
+            metavar="NAME",
+            help="The cluster's cluster.name. By default, this is the name in the directory's node"
+            " certificates, or 'default' if there are none.",
+        ),
+    ] = None,
     certs_dir: Directory = _DIRECTORY,
     ca_key: CaKey = None,
     days: Days = limits.transport.CERTIFICATE_DAYS,
@@ -104,6 +111,8 @@ def create_node(
     from dynakv.security import ca
 
     authority = _load_authority(certs_dir, ca_key)
+    if cluster_name is None:
+        cluster_name = _find_cluster_name(certs_dir)
     pair = authority.issue_node(node_id, [*(hosts or ()), *LOOPBACK_HOSTS], cluster_name, days)
     files = ca.node_files(certs_dir, node_id)
     _check_absent(files, overwrite=overwrite)
@@ -211,6 +220,27 @@ def _load_authority(certs_dir: Path, ca_key: Path | None) -> "CertificateAuthori
         if not os.path.lexists(path):
             raise UsageError(f"cannot find {path}; {advice}")
     return ca.CertificateAuthority.load(files)
+
+
+def _find_cluster_name(certs_dir: Path) -> str:
+    """Return the cluster name in the node certificates. Raise UsageError if they have several."""
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    from dynakv.security import ca, tls
+
+    names = set()
+    for path in certs_dir.glob("node.*.crt"):
+        # A damaged file must not prevent its own replacement.
+        with suppress(UsageError):
+            certificate = ca.read_certificates(path)[0]
+            names.add(tls.identify(certificate.public_bytes(Encoding.DER)).cluster)
+    names.discard("")
+    if len(names) > 1:
+        raise UsageError(
+            f"{certs_dir} has certificates of the clusters {', '.join(sorted(names))}; choose one"
+            " with --cluster-name"
+        )
+    return names.pop() if names else "default"
 
 
 def _check_absent(files: "CertificateFiles", *, overwrite: bool) -> None:

@@ -41,8 +41,9 @@ def create_key(file: _KeyFile) -> None:
 
     key = create_master_key(file)
     terminal.print_stderr(
-        f"Created master key {key.key_id} in {file}. Set encryption.master_key_file to this path.\n"
-        "Keep a copy in a safe place: without it, the data and its snapshots cannot be read."
+        f"Created master key {key.key_id} in {file}. Use it as a node's"
+        " encryption.master_key_file, or as the --backup-key-file of backups.\n"
+        "Keep a copy in a safe place, because nothing that it encrypts can be read without it."
     )
 
 

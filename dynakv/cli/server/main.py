@@ -563,10 +563,12 @@ def config_check(
     """Validate a configuration without starting a node. Exit with code 64 if it is invalid."""
     from dynakv.server.config.load import load
 
-    members = load(config, _flags(ctx)).config.cluster.members
-    terminal.print_stderr(
-        f"configuration is valid: {len(members)} member{'s'[: len(members) != 1]}"
-    )
+    settings = load(config, _flags(ctx)).config
+    count = len(settings.cluster.members)
+    summary = f"{count} member{'s'[: count != 1]}"
+    if settings.cluster.join:
+        summary = f"the node joins a cluster, whose members must reach it at {settings.advertised}"
+    terminal.print_stderr(f"configuration is valid: {summary}")
 
 
 @config_app.command("show")

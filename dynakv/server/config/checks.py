@@ -98,7 +98,8 @@ def _check_join(config: ServerConfig) -> Iterator[Problem]:
         yield (
             "cluster.name",
             cluster.name,
-            "cannot be used with cluster.join, because the cluster already has a name",
+            "cannot be used with cluster.join, because the cluster already has a name; remove the"
+            " name from this node's configuration",
         )
     if config.node.id is None:
         yield "node.id", None, "is required for a node that joins a cluster (--node-id)"

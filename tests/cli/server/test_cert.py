@@ -36,6 +36,19 @@ def test_the_commands_make_a_directory_whose_keys_are_private(
     assert "CN=alice" in listing
 
 
+def test_a_node_certificate_gets_the_cluster_name_of_the_others(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    key = ("--ca-key", "private/ca.key")
+    assert cert("create-node", "n1", "--cluster-name", "eu", *key) == 0
+    Path("certs/node.n2.crt").write_text("damaged")
+    assert cert("create-node", "n2", "--overwrite", *key) == 0
+    assert cert("list") == 0
+    assert "dynakv://eu/node/n2" in capsys.readouterr().out
+    assert cert("create-node", "n3", "--cluster-name", "us", *key) == 0
+    assert cert("create-node", "n4", *key) == 64
+
+
 def test_no_key_is_replaced_by_accident() -> None:
     command = ("create-client", "alice", "--ca-key", "private/ca.key")
     assert cert(*command) == 0

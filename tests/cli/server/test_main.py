@@ -24,6 +24,8 @@ def _no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_config_check_accepts_a_valid_configuration(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("config", "check", "--node-id", "a", "--cluster", "a=localhost:1,b=localhost:2") == 0
     assert capsys.readouterr() == ("", "configuration is valid: 2 members\n")
+    assert run("config", "check", "--node-id", "c", "--join", "localhost:1") == 0
+    assert "reach it at 127.0.0.1:50151" in capsys.readouterr().err
 
 
 def test_config_check_reports_every_error(
