@@ -95,12 +95,11 @@ def _check_join(config: ServerConfig) -> Iterator[Problem]:
         message = "cannot be used with cluster.join, which fetches the members from the cluster"
         yield "cluster.members", None, message
     if cluster.name and not cluster.bootstrap:
-        yield (
-            "cluster.name",
-            cluster.name,
+        message = (
             "cannot be used with cluster.join, because the cluster already has a name; remove the"
-            " name from this node's configuration",
+            " name from this node's configuration"
         )
+        yield "cluster.name", cluster.name, message
     if config.node.id is None:
         yield "node.id", None, "is required for a node that joins a cluster (--node-id)"
     completed = config.with_derived_values()
