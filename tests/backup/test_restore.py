@@ -185,11 +185,12 @@ def test_the_newest_backup_is_not_guessed_among_several_clusters(tmp_path: Path)
 def test_a_backup_from_a_fast_clock_does_not_pass_for_the_newest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    source = FakeCluster(1)
     with monkeypatch.context() as patch:
         patch.setattr(create, "wall_ms", lambda: wall_ms() + 86_400_000)
-        FakeCluster(1).back_up(tmp_path)
+        source.back_up(tmp_path)
     FakeCluster().restore(tmp_path)  # The only backup is not ambiguous.
-    FakeCluster(2).back_up(tmp_path)
+    source.back_up(tmp_path)
     with pytest.raises(UsageError, match="future"):
         FakeCluster().restore(tmp_path)
 
