@@ -57,7 +57,9 @@ async def create_backup(
     key: EncryptionKey | None = None,
     resume: bool = True,
 ) -> Manifest:
-    """Back up the cluster, record the backup in the cluster, and return its manifest.
+    """Back up the cluster, and return the backup's manifest.
+
+    A backup of all keyspaces is recorded in the cluster, which clears the overdue-backup alert.
 
     Args:
         job: The connections to the cluster.
@@ -103,10 +105,17 @@ async def create_backup(
 
 
 async def _record_backup(job: Job, manifest: Manifest) -> None:
+    """Store the history ID in the cluster, and the backup's time unless it omits a keyspace."""
     request = backup_pb2.RecordBackupRequest(
         name=f"{manifest.backup_id} history {manifest.history_id}", started_ms=manifest.started_ms
     )
     try:
+        selection = manifest.selection
+        if selection and any(k.name not in selection for k in await fetch_keyspaces(job)):
+            job.reporter.note("the backup omits keyspaces, so it does not count as the last backup")
+            if await _fetch_history_id(job) is not None:
+                return
+            request.started_ms = 0  # Retention needs the same history ID in all later backups.
         await job.call("RecordBackup", request)
     except RefusedError as error:
         reason = str(error).partition("\n")[0]
@@ -119,7 +128,7 @@ async def _fetch_history_id(job: Job) -> str | None:
     nodes = [
         await job.call("GetNodeStatus", request, worker) for worker in range(len(job.connections))
     ]
-    newest = max(nodes, key=lambda node: node.last_backup_started_ms)
+    newest = max(nodes, key=lambda node: (node.last_backup_started_ms, node.last_backup_name))
     match = _RECORDED_NAME.fullmatch(newest.last_backup_name)
     return match[1] if match else None
 

@@ -151,3 +151,13 @@ def test_a_backup_waits_for_the_newest_list_of_keyspaces(
         len(cluster.calls) <= 2 and keyspaces_pb2.ListKeyspacesResponse(epoch=1, newest_epoch=2)
     )
     assert len(cluster.back_up(tmp_path).keyspaces) == 2
+
+
+@pytest.mark.parametrize("omitted", [0, 1])
+def test_only_a_backup_of_all_keyspaces_sets_the_time(tmp_path: Path, omitted: int) -> None:
+    cluster = FakeCluster(4)
+    selection = list(cluster.keyspaces)[omitted:]
+    first, second = (cluster.back_up(tmp_path, selection=selection) for _ in range(2))
+    times_ms = [request.started_ms for request in cluster.requests("RecordBackup")]
+    assert times_ms == ([0] if omitted else [first.started_ms, second.started_ms])
+    assert first.series == second.series
