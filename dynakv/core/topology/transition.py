@@ -276,6 +276,9 @@ def redirect_meta_group(layout: Layout, down: Collection[NodeId]) -> Layout | No
     The planner chooses that target without knowing which members are up. A member that is down
     could then block a change that moves no data to it. Return None unless the meta group is the
     only part of the change that is unfinished, and its target includes such a member.
+
+    A group that should have several replicas is never reduced to one, because the loss of that
+    node would then need an unsafe recovery. The change keeps waiting in that case.
     """
     change = layout.change
     if change is None:
@@ -290,6 +293,8 @@ def redirect_meta_group(layout: Layout, down: Collection[NodeId]) -> Layout | No
     if not all(_is_finished(k, destinations.get(k.keyspace_id)) for k in layout.keyspaces):
         return None
     target = meta_replicas(up, layout.meta.placement[0])
+    if len(target) == 1 < old.n:
+        return None
     destinations[old.keyspace_id] = replace(old, n=len(target), replicas=(target,))
     change = replace(change, destinations=tuple(destinations.values()))
     return replace(layout, epoch=layout.epoch + 1, change=change)

@@ -15,7 +15,9 @@ from dynakv.core.topology.layout import (
     Mode,
     NodeId,
     SetWeight,
+    first_layout,
 )
+from dynakv.core.topology.transition import begin_change, redirect_meta_group
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ChangeResponse, PutRequest
 from dynakv.node.messages.effects import Now
@@ -374,3 +376,15 @@ def test_a_ring_change_finishes_if_the_meta_group_would_move_to_a_member_that_is
         cluster.request(ChangeRing((SetWeight(NodeId("n2"), 1),), apply=True), "n2")
         cluster.pass_ms(10_000)
         assert len(members(cluster)[leader(cluster)].state.membership.voters) == 5
+
+
+def test_a_meta_group_that_should_have_three_members_is_never_redirected_to_one() -> None:
+    members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 5)]
+    keyspaces = [KeyspaceSettings("default", replicas=1, groups=1)]
+    before = first_layout(members[:3], keyspaces)
+    # n4 replaces n3 in the meta group, and no data has to move.
+    target = [*members[:2], members[3]]
+    meta = first_layout(target, keyspaces).meta
+    after = replace(before, members=tuple(target), meta=meta)
+    changing = begin_change(before, after)
+    assert redirect_meta_group(changing, [NodeId("n4")]) is None
