@@ -115,12 +115,13 @@ def build_report(cluster: ClusterReplies, nodes: str) -> StopReport:
     Raises:
         UnreachableError: No node has responded.
         UsageError: A node is not a member of the cluster.
+        PermissionDeniedError: The user may not see all keyspaces.
     """
     status = build_status(cluster)
     states = [reply.state for reply in cluster.replies.values() if reply.state is not None]
     if not states:
         raise UnreachableError(status.summary.partition(" - ")[2])
-    layout = max(states, key=lambda state: state.epoch)
+    layout = fanout.require_complete(max(states, key=lambda state: state.epoch))
     names = parse_members(nodes, layout, "NODE")
     stopping = frozenset(names)
     unready = {m.node_id: "has only just joined" for m in layout.members}
@@ -129,10 +130,10 @@ def build_report(cluster: ClusterReplies, nodes: str) -> StopReport:
     unready = {node: reason for node, reason in unready.items() if reason}
     recovering = {n.node: "is recovering lost data" for n in status.nodes if n.recovering_groups}
     groups = [
-        *_leaderless_groups(layout, recovering | unready),
-        *_raft_groups(cluster, layout, unready),
+        *_leaderless_groups(layout, recovering | unready, stopping),
+        *_raft_groups(cluster, layout, unready, stopping),
     ]
-    # A group can appear twice, with its replicas before and after a ring change.
+    # A group can appear several times, with its replicas at different steps of a ring change.
     blocked = dict.fromkeys(
         (group.keyspace, reason, group.number)
         for group in groups
@@ -167,25 +168,39 @@ def _find_unready_reason(
 
 
 def _placements(
-    layout: ring_pb2.GetRingStateResponse, keyspace: ring_pb2.Keyspace
+    layout: ring_pb2.GetRingStateResponse, keyspace: ring_pb2.Keyspace, unavailable: Set[str]
 ) -> Iterator[tuple[int, frozenset[str]]]:
-    """Yield the number and the replicas of each group, now and after a running ring change."""
-    for placement in (keyspace.groups, keyspace.destinations):
-        for number, group in enumerate(placement):
-            yield number, frozenset(layout.members[i].node_id for i in group.replicas)
+    """Yield the number and the replicas of each group, now, during and after a ring change."""
+    now, after = (
+        [frozenset(layout.members[i].node_id for i in group.replicas) for group in placement]
+        for placement in (keyspace.groups, keyspace.destinations)
+    )
+    yield from enumerate(now)
+    for number, (current, target) in enumerate(zip(now, after, strict=False)):
+        yield number, target
+        # A group gains a replica before it loses one, and the order of the moves is not known. For
+        # each size that it passes through, assume that it has the most unavailable replicas.
+        kept = current & target
+        moving = sorted(current ^ target, key=lambda node: (node not in unavailable, node))
+        smaller, larger = sorted((len(current), len(target)))
+        for size in range(smaller, larger + 2):
+            yield number, kept.union(moving[: size - len(kept)])
 
 
 def _leaderless_groups(
-    layout: ring_pb2.GetRingStateResponse, unready: Mapping[str, str]
+    layout: ring_pb2.GetRingStateResponse, unready: Mapping[str, str], stopping: Set[str]
 ) -> Iterator[_Group]:
     for keyspace in layout.keyspaces:
         if keyspace.mode != ring_pb2.MODE_RAFT:
-            for number, replicas in _placements(layout, keyspace):
+            for number, replicas in _placements(layout, keyspace, {*unready, *stopping}):
                 yield _Group(keyspace.name, number, replicas, unready)
 
 
 def _raft_groups(
-    cluster: ClusterReplies, layout: ring_pb2.GetRingStateResponse, unready: Mapping[str, str]
+    cluster: ClusterReplies,
+    layout: ring_pb2.GetRingStateResponse,
+    unready: Mapping[str, str],
+    stopping: Set[str],
 ) -> Iterator[_Group]:
     """Yield each Raft group as its leader reports it, and as the layout places it."""
     responses = {r.raft.node_id: r.raft for r in cluster.replies.values() if r.raft is not None}
@@ -218,7 +233,7 @@ def _raft_groups(
         yield _Group(META_NAME, 0, members, unready, has_leader=False)
     for keyspace in layout.keyspaces:
         if keyspace.mode == ring_pb2.MODE_RAFT:
-            for number, replicas in _placements(layout, keyspace):
+            for number, replicas in _placements(layout, keyspace, {*unready, *stopping}):
                 has_leader = (keyspace.name, number) in led
                 yield _Group(keyspace.name, number, replicas, unready, has_leader)
 

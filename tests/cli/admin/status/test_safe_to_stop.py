@@ -117,6 +117,20 @@ def test_the_placement_after_a_ring_change_counts_too() -> None:
     assert not reasons_of(replies, "n3")
 
 
+def test_the_replica_sets_between_the_steps_of_a_ring_change_count_too() -> None:
+    # n4 replaces n2, which is down. After the next step, a quorum is three of n1 to n4.
+    replies = without_n2(5)
+    for reply in replies.values():
+        if reply.state is not None:
+            keyspace = reply.state.keyspaces[0]
+            del keyspace.groups[:]
+            keyspace.groups.add(replicas=[0, 1, 2])
+            keyspace.destinations.add(replicas=[0, 2, 3])
+    assert "default would have no quorum, because n2 is down" in reasons_of(replies, "n4")
+    assert not reasons_of(replies, "n2")
+    assert not reasons_of(replies, "n5")
+
+
 def test_unknown_nodes_and_silent_clusters_are_errors() -> None:
     with pytest.raises(UsageError, match="'n9' is not a member"):
         reasons_of(replies_of(), "n9")
