@@ -264,7 +264,7 @@ class Layout(Struct, frozen=True):
     # user. It contains secrets, so an encoded layout may be sent only to nodes.
     auth: AuthState | None = None
     # The protocol version that all members use (`core/versions.py`). A new cluster starts with the
-    # oldest one, so that initial members with adjacent releases compute the same first layout.
+    # oldest one that the release supports, so that the previous release can still run in it.
     cluster_version: int = OLDEST_PROTOCOL_VERSION
     last_backup: LastBackup | None = None
 
