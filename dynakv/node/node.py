@@ -404,7 +404,8 @@ class Node:
         """Return the liveness, client address, clock offset and statistics of every node, by ID."""
         ctx = self._ctx
         reports = {} if self._gossip is None else self._gossip.reports()
-        return build_member_views(ctx.peers, ctx.clock, ctx.config, self.gossip_states(), reports)
+        states, last_seen_of = self.gossip_states(), self.rollback_detector.last_seen_of
+        return build_member_views(ctx.peers, ctx.clock, ctx.config, states, reports, last_seen_of)
 
     def gossip_states(self) -> dict[str, Liveness]:
         """Return the gossip state of each peer. The result is empty if gossip is disabled."""

@@ -5,7 +5,7 @@ other nodes. The server adds the values that only it has: the uptime of the proc
 its queues, and the statistics of the disk.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import IntEnum
 
 from msgspec import Struct, field
@@ -355,11 +355,12 @@ def build_member_views(
     config: NodeConfig,
     gossip: Mapping[str, Liveness],
     reports: Mapping[str, StatsReport],
+    last_seen_of: Callable[[str], tuple[int, int]],
 ) -> dict[str, MemberView]:
     """Return by node ID whether each cluster member is up, with its address and clock offset.
 
     The result includes this node. `gossip` holds the state that gossip reports for each peer, and
-    `reports` holds the statistics of the members.
+    `reports` holds the statistics of the members. `last_seen_of` returns a peer's last seen commit.
     """
     own = MemberView(True, config.client_address, 0, Liveness.ALIVE, reports.get(config.node_id))
     views = {str(config.node_id): own}
@@ -370,6 +371,7 @@ def build_member_views(
             clock.monitor.peer_offset_ms(peer),
             gossip.get(peer, Liveness.ALIVE),
             reports.get(peer),
+            last_seen_of(peer),
         )
     return views
 

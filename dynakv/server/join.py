@@ -15,9 +15,9 @@ their data rejects any surviving node of the former cluster.
 Later starts do not depend on the seeds. They use them only to check that the data directory belongs
 to the same cluster, and to fetch a newer layout.
 
-A node that is already a member but has no data directory has lost its data, and starts empty. Its
-peers detect this (`node/membership/rollback_detection.py`), and it recovers its data from other
-replicas before it serves reads.
+A node that is already a member but has no data directory has lost its data, and starts empty. The
+members' join responses and heartbeats reveal this (`node/membership/rollback_detection.py`), and
+the node recovers its data from other replicas before it serves reads or votes.
 """
 
 import asyncio
@@ -52,11 +52,12 @@ log = structlog.get_logger()
 
 async def join_cluster(
     config: ServerConfig, stop: asyncio.Event, tls: NodeTls | None = None
-) -> Layout | None:
+) -> tuple[Layout, list[JoinResponse]] | None:
     """Repeat the join request until the cluster admits this node.
 
     Returns:
-        The first layout (cluster metadata) that lists this node, or None if `stop` was set first.
+        The first layout (cluster metadata) that lists this node, and the members' last
+        responses. The result is None if `stop` was set first.
 
     Raises:
         RefusedError: The cluster cannot accept the node, for example because its ID is taken.
@@ -75,7 +76,7 @@ async def join_cluster(
                 break
             layout = attempt.result()
             if layout is not None:
-                return layout
+                return layout, joiner.responses
             await asyncio.wait((stopped,), timeout=limits.topology.JOIN_REQUEST_INTERVAL_MS / 1000)
     finally:
         stopped.cancel()
@@ -120,17 +121,17 @@ async def check_same_cluster(
             )
 
 
-async def fetch_newer_layout(
+async def query_seeds(
     config: ServerConfig, known: Layout, tls: NodeTls | None = None
-) -> Layout | None:
-    """Fetch the seeds' newest layout (cluster metadata), or None if it is not newer than `known`.
+) -> list[JoinResponse]:
+    """Return the responses of the seeds that are in the cluster of `known` and respond quickly.
 
-    This lets a node rejoin even if all members that it knew were replaced while it was down.
-    Without the newer layout, it would ignore the new members.
+    Their layouts let a node rejoin even if all members that it knew were replaced while it was
+    down. Without a newer layout, it would ignore the new members.
     """
     member = next((m for m in known.members if m.node_id == config.node_id), None)
     if member is None:
-        return None
+        return []
     requests = [
         request_join(
             a, member, admit=False, timeout_s=PROBE_TIMEOUT_S, in_memory=config.in_memory, tls=tls
@@ -138,10 +139,8 @@ async def fetch_newer_layout(
         for a in config.seeds
     ]
     answers = await asyncio.gather(*requests, return_exceptions=True)
-    layouts = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
-    newest = max(layouts, key=lambda layout: layout.epoch, default=known)
-    same_cluster = newest.cluster_id == known.cluster_id
-    return newest if same_cluster and newest.epoch > known.epoch else None
+    responses = [answer for answer in answers if isinstance(answer, JoinResponse)]
+    return [response for response in responses if response.layout.cluster_id == known.cluster_id]
 
 
 class _Joiner:
@@ -159,6 +158,7 @@ class _Joiner:
         is_first = config.cluster.bootstrap and config.cluster.join[0] == config.advertised
         self.bootstrap = BootstrapRequests(self._member, config.seeds) if is_first else None
         self._layout: Layout | None = None
+        self.responses: list[JoinResponse] = []  # The responses to the last attempt.
         # Only one member is asked to admit the node, because concurrent changes conflict.
         self._admitting_address = config.cluster.join[0]
         self._last_event = ""
@@ -186,7 +186,7 @@ class _Joiner:
                 for address in addresses
             )
         )
-        responses = [answer for answer in answers if isinstance(answer, JoinResponse)]
+        self.responses = responses = [a for a in answers if isinstance(a, JoinResponse)]
         if not responses and self.bootstrap is not None and self._layout is None:
             return self._try_bootstrap(self.bootstrap.members())
         if not responses:

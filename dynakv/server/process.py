@@ -26,7 +26,7 @@ import resource
 import secrets
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from random import Random
 from typing import Any, Final, TypeVar
@@ -40,7 +40,6 @@ from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.redis import server as redis_server
 from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology import layout as topology_layout
-from dynakv.core.topology.layout import Layout
 from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
 from dynakv.faults import handle_loop_exception
 from dynakv.interfaces import SnapshotManager
@@ -69,6 +68,7 @@ from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.sqlite.directory import check_usable, is_new
 from dynakv.storage.sqlite.store import Store
 from dynakv.transport.connection import start_task
+from dynakv.transport.join_client import JoinResponse
 from dynakv.transport.listener import ListenerResources, Purpose, check_address
 from dynakv.transport.peers import PeerTransport
 from dynakv.version import __version__
@@ -148,6 +148,7 @@ async def serve(
 async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeTls | None) -> int:
     """Join the cluster if necessary, open the store, and serve until `stop` is set."""
     layout = config.layout()
+    responses: list[JoinResponse] = []
     with _startup_errors(config):
         master_keys = encryption.load_master_keys(config)
         is_first_start = config.in_memory or is_new(config.node.data_dir)
@@ -159,10 +160,10 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
         if not config.in_memory:
             with _startup_errors(config):
                 check_usable(config.node.data_dir, master_keys)
-        joined_layout = await join.join_cluster(config, stop, tls)
-        if joined_layout is None:
+        joined = await join.join_cluster(config, stop, tls)
+        if joined is None:
             return 0
-        layout = joined_layout
+        layout, responses = joined
     # A single node can use a random cluster ID, because no peer has to derive the same one.
     elif is_first_start and len(layout.members) == 1:
         layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
@@ -176,8 +177,8 @@ async def _start_and_serve(config: ServerConfig, stop: asyncio.Event, tls: NodeT
         config = resume_at_stored_address(config, stored_layout)
         await check_no_duplicate(config, stored_layout, tls=tls)
         await join.check_same_cluster(config, stored_layout.cluster_id, tls)
-        newer = await join.fetch_newer_layout(config, stored_layout, tls)
-        await _serve_with(store, config, stop, newer, tls)
+        responses += await join.query_seeds(config, stored_layout, tls)
+        await _serve_with(store, config, stop, responses, tls)
     finally:
         await store.close()
     log.info("stopped", node_id=config.node_id)
@@ -274,12 +275,12 @@ async def _serve_with(
     store: StorageEngine,
     config: ServerConfig,
     stop: asyncio.Event,
-    newer: Layout | None,
+    responses: Sequence[JoinResponse],
     tls: NodeTls | None = None,
 ) -> None:
     """Open the listeners, serve until `stop` is set, and shut down gracefully.
 
-    `newer` is the seeds' cluster metadata if it is newer than the stored copy, and otherwise None.
+    `responses` are the members' responses to the join requests of this process.
     """
     random = Random(secrets.randbits(64))  # noqa: S311 - not used for secrets
     node = Node(store.persisted, _node_config(config), random, read_clocks())
@@ -299,7 +300,7 @@ async def _serve_with(
         _start_tracing(config, driver, cleanup)
         _start_access_control(config, store, driver, cleanup)
         driver.start(peers)
-        _push_newer_layout(config, driver, newer)
+        _apply_join_responses(config, node, driver, responses)
         watcher = LayoutWatcher(config, node, driver, stop.set, tls)
         cleanup.push_async_callback(watcher.stop)
         watcher.start(peers)
@@ -335,9 +336,16 @@ async def _serve_with(
         raise watcher.duplicate_error
 
 
-def _push_newer_layout(config: ServerConfig, driver: Driver, newer: Layout | None) -> None:
-    if newer is not None:
-        push = PushLayoutRequest(topology_layout.encode(newer))
+def _apply_join_responses(
+    config: ServerConfig, node: Node, driver: Driver, responses: Sequence[JoinResponse]
+) -> None:
+    """Check the members' responses for evidence of lost data, and apply their newest layout."""
+    for response in responses:
+        epoch = response.layout.epoch
+        node.rollback_detector.check_join_response(response.node_id, response.last_seen, epoch)
+    newest = max((r.layout for r in responses), key=lambda layout: layout.epoch, default=None)
+    if newest is not None and newest.epoch > node.layout.epoch:
+        push = PushLayoutRequest(topology_layout.encode(newest))
         driver.submit_peer_request(config.node_id, push, lambda _: None)
 
 

@@ -39,6 +39,9 @@ class JoinResponse(Struct, frozen=True):
 
     layout: Layout
     waits_for: str  # The reason why the node is not a member yet. Empty if it is one.
+    node_id: str  # The member that responded.
+    # The run ID and the commit sequence number that it last saw from the joining node, or zeros.
+    last_seen: tuple[int, int]
 
 
 async def request_join(
@@ -87,7 +90,9 @@ async def request_join(
         except grpc.aio.AioRpcError as error:
             return _describe_error(address, error)
     try:
-        return JoinResponse(decode_verified(response.layout), response.waits_for)
+        layout = decode_verified(response.layout)
+        last_seen = (response.known_run_id, response.known_sequence)
+        return JoinResponse(layout, response.waits_for, response.node_id, last_seen)
     except msgspec.DecodeError as error:
         raise PeerError(f"{address} returned an invalid layout: {error}") from None
 

@@ -152,14 +152,20 @@ class AddNodeRequest(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., admit: bool = ..., version: _Optional[int] = ..., in_memory: bool = ..., oldest_version: _Optional[int] = ...) -> None: ...
 
 class AddNodeResponse(_message.Message):
-    __slots__ = ("epoch", "layout", "waits_for")
+    __slots__ = ("epoch", "layout", "waits_for", "known_run_id", "known_sequence", "node_id")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     LAYOUT_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     layout: bytes
     waits_for: str
-    def __init__(self, epoch: _Optional[int] = ..., layout: _Optional[bytes] = ..., waits_for: _Optional[str] = ...) -> None: ...
+    known_run_id: int
+    known_sequence: int
+    node_id: str
+    def __init__(self, epoch: _Optional[int] = ..., layout: _Optional[bytes] = ..., waits_for: _Optional[str] = ..., known_run_id: _Optional[int] = ..., known_sequence: _Optional[int] = ..., node_id: _Optional[str] = ...) -> None: ...
 
 class Header(_message.Message):
     __slots__ = ("version", "node_id", "cluster_id", "incarnation", "commit_sequence", "epoch", "hlc", "run_id", "newest_version")

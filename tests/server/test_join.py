@@ -77,7 +77,8 @@ def test_new_cluster_has_all_listed_nodes_and_the_settings_of_the_first() -> Non
         joining = asyncio.create_task(join_cluster(load(flags=flags).config, asyncio.Event()))
         while not (await asyncio.wait([joining], timeout=0.2))[0]:
             await request_join(first, Member(NodeId("n2"), second, "b"), admit=True, timeout_s=5)
-        return joining.result()
+        joined = joining.result()
+        return None if joined is None else joined[0]
 
     with reserved_ports(2) as ports:
         layout = asyncio.run(form(*(f"{HOST}:{port}" for port in ports)))

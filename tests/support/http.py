@@ -42,7 +42,7 @@ def http_node(
     async def serve() -> None:
         layout = topology_layout.encode(config.layout())
         store = MemoryEngine("n1", layout, config.storage.in_memory_bytes_max)
-        await process._serve_with(store, config, stop, None)
+        await process._serve_with(store, config, stop, [])
         await store.close()
 
     loop = asyncio.new_event_loop()

@@ -20,7 +20,7 @@ def test_a_member_returns_its_layout_identity_and_run_id(node: Any, run: Run) ->
         server = await serve_peers(node, "127.0.0.1:0")
         address = f"127.0.0.1:{server.port}"
         response = await request_join(address, NEW, admit=False, timeout_s=5)
-        assert response == JoinResponse(node.the_layout, "an operator")
+        assert response == JoinResponse(node.the_layout, "an operator", "n1", (0, 0))
         cluster_id = node.the_layout.cluster_id
         assert await fetch_identity(address, 5) == ("n1", cluster_id)
         header = replace(node.header(), run_id=99)

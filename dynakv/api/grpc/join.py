@@ -99,7 +99,15 @@ class JoinRequests:
                         return result
                     waits_for = result.reason
         layout = self._node.layout()
-        return pb.AddNodeResponse(epoch=layout.epoch, layout=encode(layout), waits_for=waits_for)
+        response = pb.AddNodeResponse(
+            epoch=layout.epoch,
+            layout=encode(layout),
+            waits_for=waits_for,
+            node_id=self._node.header().node_id,
+        )
+        if (view := self._node.member_views().get(member.node_id)) is not None:
+            response.known_run_id, response.known_sequence = view.last_seen
+        return response
 
     async def change_address(
         self, request: ring_changes_pb2.ChangeRingRequest, context: Context

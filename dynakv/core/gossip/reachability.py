@@ -28,6 +28,7 @@ class MemberView(Struct, frozen=True, gc=False):
     clock_offset_ms: int | None  # its clock minus the local clock; None until measured
     gossip: Liveness = Liveness.ALIVE  # its liveness according to gossip
     report: StatsReport | None = None  # its newest statistics; None until gossip has brought any
+    last_seen: tuple[int, int] = (0, 0)  # the run ID and the commit that were last seen from it
 
 
 class Reachability:

@@ -7,7 +7,8 @@ transactions that the node's disk has committed. A node sends both with every ba
 
 For each peer, a node records the run and the highest commit sequence number that it has seen. This
 pair is the peer's *last seen commit* (`LastSeen`). The node persists it once per second, and sends
-it back to the peer in every heartbeat.
+it back to the peer in every heartbeat. It also sends the pair in response to a join request, because
+two wiped nodes could otherwise form a quorum before the first heartbeat of a third reaches them.
 
 A node checks each such report against the list of its own runs on its disk. It has lost data if the
 run is not in the list, or if the number is beyond the end of that run. For example, a peer reports
@@ -245,6 +246,14 @@ class RollbackDetector:
 
             self._ctx.runtime.send_request(STORE, message, 0, on_durable)
         return False
+
+    def check_join_response(self, sender: str, last_seen: LastSeen, epoch: int) -> None:
+        """Check the last seen commit in a member's join response, before this node serves anything.
+
+        The arguments are those of `check_last_seen`.
+        """
+        if not self._has_commits(last_seen):
+            self.check_last_seen(sender, last_seen, epoch)
 
     def _is_duplicate_running(self, sender: str, last_seen: LastSeen) -> bool:
         """Return True if a peer keeps seeing new commits from another process with this node's ID.

@@ -8,6 +8,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
 from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, Failure, UsageError
@@ -68,6 +69,13 @@ def test_an_existing_member_needs_no_approval(node: Any) -> None:
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == ""
     assert join_requests.pending() == []
+
+
+def test_the_response_has_the_last_commit_that_was_seen_from_a_member(node: Any) -> None:
+    node.member_views = lambda: {"n2": MemberView(False, "", None, last_seen=(7, 900))}
+    response = add_node(JoinRequests(node), node_id="n2", address="127.0.0.1:2")
+    assert isinstance(response, pb.AddNodeResponse)
+    assert (response.node_id, response.known_run_id, response.known_sequence) == ("n1", 7, 900)
 
 
 def test_a_members_id_and_address_conflict_unless_only_a_down_members_address_is_reused(

@@ -4,9 +4,11 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
+from dynakv.core.topology.layout import Mode
+from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
-from tests.support.cluster import Cluster, Disk, put_response_of, warm_cluster
+from tests.support.cluster import Cluster, Disk, failure_of, put_response_of, warm_cluster
 
 CONFIG = {"recover_after_ms": 500, "repair_pause_ms": 0, "cache_bytes_max": 0}
 
@@ -51,6 +53,24 @@ def test_a_wiped_directory_recovers_before_it_serves_reads() -> None:
     cluster.pass_ms(10_000)
     assert recovering(cluster, "n2") == 0
     assert cluster.data_rows("n2").keys() == cluster.data_rows("n1").keys()
+
+
+@pytest.mark.parametrize("mode", [Mode.LEADERLESS, Mode.RAFT])
+def test_two_wiped_nodes_form_no_quorum_if_the_seed_fails_after_their_join(mode: Mode) -> None:
+    cluster = Cluster(3, groups=1, mode=mode, config=CONFIG)
+    cluster.pass_ms(2_500)
+    put_response_of(cluster.put(b"k", b"v"))
+    cluster.pass_ms(1_500)
+    seed = cluster.nodes.pop("n3")
+    for name in ("n1", "n2"):
+        cluster.disks[name] = Disk()
+        node = cluster.nodes[name] = cluster.start(name, starts=2)
+        last_seen = seed.member_views()[name].last_seen
+        node.rollback_detector.check_join_response("n3", last_seen, seed.layout.epoch)
+    cluster.pass_ms(5_000)
+    call = cluster.submit(GetRequest("default", [b"k"]))
+    cluster.pass_ms(5_000)
+    failure_of(cluster.responses_to(call))  # The key must not be reported as absent.
 
 
 def test_a_rolled_back_directory_recovers() -> None:
