@@ -41,6 +41,8 @@ class LeaderBalancer:
         # The groups that an operator asked this node to lead.
         self._pinned: dict[GroupId, None] = {}
         self._resigned = False  # The node is shutting down and should lead no group.
+        # The members to which this node has tried to transfer each group since it resigned.
+        self._tried: dict[GroupId, list[MemberId]] = {}
 
     def balance(self) -> int:
         """Start leadership transfers for groups that another node should lead. Return how many."""
@@ -97,7 +99,8 @@ class LeaderBalancer:
         """Before shutdown, transfer each Raft leadership to a follower that is up and caught up.
 
         The attempt is repeated at every tick, because a follower may catch up, a transfer may time
-        out, and this node may still win an election.
+        out, and this node may still win an election. Each follower is tried only once, because a
+        group accepts no writes during a transfer, and a follower with a hung disk never takes over.
         """
         self._resigned = True
         self.balance()
@@ -114,9 +117,13 @@ class LeaderBalancer:
                 self._is_staying(group.nodes.get(voter, ""), states)
                 for voter in group.state.membership.voters
                 if voter != group.raft.member.id
+                and (voter == group.raft.member.transferee or not self._was_tried(group, voter))
             )
             for group in self._groups.values()
         )
+
+    def _was_tried(self, group: RaftGroup, member: MemberId) -> bool:
+        return member in self._tried.get(group.id, ())
 
     def _is_staying(self, node: str, gossip_states: Mapping[str, Liveness]) -> bool:
         # A node that has announced its shutdown still responds to peers, but not for long.
@@ -124,8 +131,8 @@ class LeaderBalancer:
 
     def handle_leader_change(self, group: RaftGroup) -> None:
         """Drop the operator's choice of this node as a group's leader if another node leads it."""
-        if group.leader not in (None, self._ctx.node_id) and group.id in self._pinned:
-            del self._pinned[group.id]
+        if group.leader not in (None, self._ctx.node_id):
+            self.remove_group(group.id)
 
     def transfer_to_any(self, group: RaftGroup, nodes: tuple[NodeId, ...]) -> bool:
         """Transfer leadership to one of `nodes`, and return True if a transfer started.
@@ -147,8 +154,9 @@ class LeaderBalancer:
         )
 
     def remove_group(self, group_id: GroupId) -> None:
-        """Drop the operator's choice of this node as the leader of a group that was unloaded."""
+        """Drop the operator's choice and the tried transfers of a group that is not led here."""
         self._pinned.pop(group_id, None)
+        self._tried.pop(group_id, None)
 
     def _balance_group(self, group: RaftGroup) -> bool:
         """Move a group's leadership to a replica with more disk space, or to its preferred leader.
@@ -182,12 +190,14 @@ class LeaderBalancer:
         member = group.raft.member
         node_members = [m for m in member.tracker.progress if group.nodes.get(m) == node]
         target = next((m for m in node_members if m in group.state.membership.voters), None)
-        if target is None or target == member.id:
+        if target is None or target == member.id or self._was_tried(group, target):
             return False
         if member.tracker.progress[target].match + lag_max < member.log.last:
             return False
         if not self._is_staying(node, self._gossip_states()):
             return False
+        if self._resigned:
+            self._tried.setdefault(group.id, []).append(target)
         self._schedule(group.id)
         group.raft.transfer_leader(target)
         return True

@@ -208,6 +208,17 @@ def test_a_node_that_shuts_down_transfers_the_leadership_of_the_meta_group() -> 
     assert node.leaderships_to_transfer() == 0
 
 
+@pytest.mark.parametrize("hung", [0, 1])
+def test_a_node_that_shuts_down_gives_up_on_a_follower_with_a_hung_disk(hung: int) -> None:
+    nodes = RaftNodes(groups=1)
+    stopping, followers = nodes.leader(b"k"), list(nodes.followers(b"k"))
+    nodes.hold_disk(followers.pop(hung))
+    nodes.nodes[stopping].resign(nodes.now)
+    nodes.pass_ms(limits.server.SHUTDOWN_TRANSFER_MS)
+    assert nodes.leader(b"k") == followers[0]
+    assert nodes.nodes[stopping].leaderships_to_transfer() == 0
+
+
 def test_a_node_has_nothing_to_transfer_if_the_other_nodes_shut_down_too() -> None:
     nodes = RaftNodes(groups=1)
     for follower in nodes.followers(b"k"):
