@@ -98,6 +98,9 @@ class JoinRequests:
                     if result.kind is ErrorKind.INVALID:
                         return result
                     waits_for = result.reason
+        return self._build_response(member.node_id, waits_for)
+
+    def _build_response(self, joining: NodeId, waits_for: str) -> pb.AddNodeResponse:
         layout = self._node.layout()
         response = pb.AddNodeResponse(
             epoch=layout.epoch,
@@ -105,7 +108,7 @@ class JoinRequests:
             waits_for=waits_for,
             node_id=self._node.header().node_id,
         )
-        if (view := self._node.member_views().get(member.node_id)) is not None:
+        if (view := self._node.member_views().get(joining)) is not None:
             response.known_run_id, response.known_sequence = view.last_seen
         return response
 

@@ -7,8 +7,8 @@ transactions that the node's disk has committed. A node sends both with every ba
 
 For each peer, a node records the run and the highest commit sequence number that it has seen. This
 pair is the peer's *last seen commit* (`LastSeen`). The node persists it once per second, and sends
-it back to the peer in every heartbeat. It also sends the pair in response to a join request, because
-two wiped nodes could otherwise form a quorum before the first heartbeat of a third reaches them.
+it back to the peer in every heartbeat. It also sends the pair in response to a join request.
+Otherwise two wiped nodes could form a quorum before the first heartbeat of a third reaches them.
 
 A node checks each such report against the list of its own runs on its disk. It has lost data if the
 run is not in the list, or if the number is beyond the end of that run. For example, a peer reports

@@ -7,8 +7,8 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.grpc.join import JoinRequests
-from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
 from dynakv.core.versions import PROTOCOL_VERSION
 from dynakv.errors import ErrorKind, Failure, UsageError

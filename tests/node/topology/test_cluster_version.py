@@ -1,5 +1,7 @@
 """Test clusters in which some nodes act as the next release."""
 
+from copy import deepcopy
+
 from msgspec.structs import replace
 
 from dynakv.core.topology.layout import encode
@@ -62,6 +64,15 @@ def test_a_member_that_is_down_blocks_the_version_and_may_return_with_the_old_re
     install(cluster, THIS_RELEASE, "n3")
     assert versions(cluster) == [OLD] * 3
     assert not events(cluster, "peer_incompatible")
+    install(cluster, NEXT_RELEASE, "n3")
+    assert versions(cluster) == [NEW] * 3
+
+
+def test_a_directory_from_before_the_version_rose_catches_up() -> None:
+    cluster = start_cluster()
+    before = deepcopy(cluster.disks["n3"])
+    install(cluster, NEXT_RELEASE, "n1", "n2", "n3")
+    cluster.disks["n3"] = before
     install(cluster, NEXT_RELEASE, "n3")
     assert versions(cluster) == [NEW] * 3
 
