@@ -154,7 +154,6 @@ def test_every_node_reports_the_last_backup_also_after_a_restart() -> None:
         LastBackup("", 1),
         LastBackup("x" * 129, 1),
         LastBackup("\n", 1),
-        LastBackup("x", 0),
     ):
         assert failure_of(cluster.request(RecordBackup(invalid))).kind is ErrorKind.INVALID
     for node in list(cluster.nodes):

@@ -133,8 +133,6 @@ def _check_backup(backup: LastBackup) -> Failure | None:
     if not 0 < size <= size_max or not backup.name.isprintable():
         reason = f"name is {backup.name!r:.80}: 1 to {size_max} bytes of printable text are allowed"
         return Failure(ErrorKind.INVALID, reason)
-    if backup.started_ms <= 0:
-        return Failure(ErrorKind.INVALID, "started_ms is 0: it must be a Unix time in ms")
     return None
 
 

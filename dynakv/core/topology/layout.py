@@ -235,7 +235,9 @@ class LastBackup(Struct, frozen=True):
     """The backup of the cluster that was most recently reported as complete."""
 
     name: str
-    started_ms: int  # Unix time. The backup has the writes that were acknowledged before then.
+    # Unix time. The backup has the writes that were acknowledged before then. It is 0 if the backup
+    # omits a keyspace.
+    started_ms: int
 
 
 class Layout(Struct, frozen=True):
