@@ -15,6 +15,7 @@ import asyncio
 import functools
 import gc
 import importlib
+import logging
 import sys
 import threading
 from collections.abc import Callable
@@ -167,9 +168,22 @@ def _make_grpc_native() -> None:
     for field in gc.get_referents(*states):
         if hasattr(field, "_block"):
             vars(field)["_block"] = unpatched("_thread", "allocate_lock")()
+    # No greenlet yields while it holds one of these two locks, so they can be native too.
+    vars(importlib.import_module("asyncio.mixins"))["_global_lock"] = _thread.RLock()
+    vars(importlib.import_module("grpc._observability"))["_plugin_lock"] = _thread.RLock()
     # The client imports these on its first error, and an import takes a lock too.
     for module in ("google.rpc.error_details_pb2", "google.rpc.status_pb2"):
         importlib.import_module(module)
+
+
+def _cache_log_levels() -> None:
+    """Fill the level caches of gRPC's loggers, because a cache miss takes a lock of gevent.
+
+    That lock cannot be replaced, since the application's greenlets may yield while they hold it.
+    """
+    for name in list(logging.root.manager.loggerDict):
+        if name.startswith("grpc"):
+            logging.getLogger(name).isEnabledFor(logging.DEBUG)
 
 
 def start_loop() -> tuple[asyncio.AbstractEventLoop, threading.Thread | NativeThread]:
@@ -193,6 +207,7 @@ def start_loop() -> tuple[asyncio.AbstractEventLoop, threading.Thread | NativeTh
         import uvloop  # Unlike asyncio's loop, it uses none of the modules that gevent patches.
 
         _make_grpc_native()
+        _cache_log_levels()
         loop, thread = uvloop.new_event_loop(), NativeThread(run)
     else:
         loop = asyncio.new_event_loop()

@@ -49,6 +49,33 @@ except UsageError as error:
     assert run_script(script) == ["b'v'", "50", "True"]
 
 
+@pytest.mark.slow
+@needs_gevent
+def test_the_threads_of_a_client_take_no_lock_of_gevent(world: World) -> None:
+    """A thread without a gevent hub may never wake up if it has to wait for such a lock."""
+    script = f"""
+from _thread import get_ident
+from gevent import monkey
+monkey.patch_all()
+import traceback
+from gevent.thread import LockType
+from dynakv import Client
+main_thread = get_ident()
+def report(method):
+    def reporting(*args, **kwargs):
+        if get_ident() != main_thread:
+            print("".join(traceback.format_stack()))
+        return method(*args, **kwargs)
+    return reporting
+LockType.acquire, LockType.__enter__ = report(LockType.acquire), report(LockType.__enter__)
+with Client({world.endpoints}, timeout=30) as client:
+    client.put("k", "v")
+    client.get("k")
+print("done")
+"""
+    assert run_script(script) == ["done"]
+
+
 @pytest.mark.nightly
 @needs_gevent
 def test_clients_under_gevent_open_and_close_concurrently(world: World) -> None:
