@@ -1,7 +1,8 @@
 """Parse a documentation page into code blocks to run and the output that they must print.
 
 Fenced blocks with the language `sh`, `python` or `console` are run. A `console` block contains
-commands that are typed at the demo's prompt, together with their output.
+commands that are typed at the demo's prompt, together with their output. A block inside a list item
+is indented like the item's text.
 
 A `text` block is the expected output of the block before it. In expected output, `...` matches any
 text within a line, or any number of lines if it is alone on its line. The number of spaces between
@@ -28,7 +29,7 @@ from dynakv.cli.demo.cluster import (
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 RUNNABLE_LANGUAGES: Final = ("sh", "python", "console")
-_FENCE: Final = re.compile(r"^(?P<fence>```+)(?P<word>\w*)[^`\n]*$")
+_FENCE: Final = re.compile(r"^(?P<indent> *)(?P<fence>```+)(?P<word>\w*)[^`\n]*$")
 _NOT_RUN: Final = re.compile(r"^<!-- not run: .+ -->$")
 _NEEDS: Final = re.compile(r"^<!-- needs: (?P<program>\S+) -->$")
 _HEADING: Final = re.compile(r"^#+ (?P<title>.+)$")
@@ -51,23 +52,23 @@ class Block(Struct):
 def parse_blocks(text: str) -> list[Block]:
     """Return a page's fenced blocks in order. Each `text` block is attached to its predecessor."""
     found: list[Block] = []
-    fence, section, runs = "", "", True
+    indent, fence, section, runs = "", "", "", True
     for number, line in enumerate(text.splitlines(), 1):
         if fence:
-            if line == fence:
+            if line == indent + fence:
                 fence = ""
             else:
-                found[-1].text += f"{line}\n"
+                found[-1].text += f"{line.removeprefix(indent)}\n"
         elif opening := _FENCE.match(line):
-            fence = opening["fence"]
+            indent, fence = opening["indent"], opening["fence"]
             word = opening["word"]
             found.append(Block(word, "", number + 1, section, runs and word in RUNNABLE_LANGUAGES))
             runs = True
         elif line.strip():
             if heading := _HEADING.match(line):
                 section = heading["title"]
-            runs = not _NOT_RUN.match(line)
-            if needs := _NEEDS.match(line):
+            runs = not _NOT_RUN.match(line.lstrip())
+            if needs := _NEEDS.match(line.lstrip()):
                 runs = shutil.which(needs["program"]) is not None
     assert not fence, f"the block in line {found[-1].line} is not closed"
     return _attach_outputs(found)

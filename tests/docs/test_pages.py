@@ -1,5 +1,7 @@
 """Tests of the page parser and the output matcher in `pages.py`."""
 
+import textwrap
+
 import pytest
 
 from tests.docs.pages import matches, parse_blocks, shift_ports
@@ -43,6 +45,13 @@ def test_a_text_block_is_the_expected_output_of_the_previous_block() -> None:
 
 def test_the_language_and_a_not_run_comment_decide_if_a_block_runs() -> None:
     assert [block.runs for block in parse_blocks(PAGE)] == [True, False, False, True]
+
+
+def test_a_block_in_a_list_item_loses_its_indentation() -> None:
+    item = f"1. Step\n\n{textwrap.indent(PAGE, '   ')}"
+    assert [(b.text, b.runs, b.expected_output) for b in parse_blocks(item)] == [
+        (b.text, b.runs, b.expected_output) for b in parse_blocks(PAGE)
+    ]
 
 
 def test_a_block_records_the_heading_above_it() -> None:
