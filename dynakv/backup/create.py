@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from dynakv import limits
-from dynakv.backup.job import Checkpoints, Job, run_workers, wall_ms
+from dynakv.backup.job import Checkpoints, Job, run_workers
 from dynakv.backup.location import Location
 from dynakv.backup.manifest import (
     MANIFEST_FILE,
@@ -30,6 +30,7 @@ from dynakv.backup.repository import (
     list_backups,
 )
 from dynakv.client.keyspaces import KeyspaceInfo, decode_keyspace_list
+from dynakv.clock import wall_ms
 from dynakv.core.topology.failures import unknown_keyspace
 from dynakv.core.topology.layout import STAGING_PREFIX
 from dynakv.errors import (

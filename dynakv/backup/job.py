@@ -32,7 +32,11 @@ class Reporter(Protocol):
 
 
 class Throttle:
-    """A limit on the average number of bytes per second. Idle time allows no later burst."""
+    """Spaces out transfers so that they stay below a number of bytes per second.
+
+    Each transfer delays the next one in proportion to its size. The throttle does not save up
+    unused time, so a job that has been idle continues at the same rate.
+    """
 
     def __init__(self, bytes_per_second: int) -> None:
         """Create a throttle. A rate of 0 means no limit."""
@@ -139,8 +143,3 @@ class Checkpoints:
             await self._save(worker)
             now_s = time.monotonic()
             self._due_s = now_s + max(self._interval_s, 9 * (now_s - started_s))
-
-
-def wall_ms() -> int:
-    """Return the Unix time in milliseconds."""
-    return time.time_ns() // 1_000_000

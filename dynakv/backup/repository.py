@@ -12,7 +12,6 @@ from google.protobuf.message import DecodeError, Message
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.backup.job import wall_ms
 from dynakv.backup.location import FileInfo, Location
 from dynakv.backup.manifest import (
     BACKUP_ID,
@@ -23,6 +22,7 @@ from dynakv.backup.manifest import (
     decode_document,
     encode_document,
 )
+from dynakv.clock import wall_ms
 from dynakv.errors import BackupError, UsageError
 from dynakv.security.encryption import EncryptionKey, MasterKeys
 

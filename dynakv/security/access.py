@@ -5,12 +5,11 @@ reports their outcomes to the audit log. Only a node with authentication imports
 """
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.core.auth.model import AuthState, Identity, LoginMethod, Permission
 from dynakv.core.auth.rights import NO_USERS, NOT_LOGGED_IN, Policy, Rights
 from dynakv.core.auth.stats import AccessStats
@@ -66,14 +65,6 @@ class AccessOptions(NamedTuple):
     may_have_old_layout: Callable[[], bool] = lambda: False
 
 
-def _monotonic_ms() -> int:
-    return time.monotonic_ns() // 1_000_000
-
-
-def _unix_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 class AccessService:
     """Authentication, authorization and auditing for one node. Use it only in the event loop."""
 
@@ -82,7 +73,7 @@ class AccessService:
         node_id: str,
         get_state: Callable[[], AuthState | None],
         options: AccessOptions,
-        monotonic_ms: Callable[[], int] = _monotonic_ms,
+        monotonic_ms: Callable[[], int] = clock.mono_ms,
     ) -> None:
         """Check callers against the users that `get_state` returns at the time of each request.
 
@@ -156,14 +147,14 @@ class AccessService:
         if policy.state is None:
             return NO_USERS
         if isinstance(credentials, TokenCredentials):
-            outcome = self._tokens.verify(credentials.token, policy, _unix_ms())
+            outcome = self._tokens.verify(credentials.token, policy, clock.wall_ms())
             is_untimely = outcome in tokens.TIME_FAILURES
             return _WRONG_CLOCK if is_untimely and self._is_clock_suspect() else outcome
         if isinstance(credentials, PasswordCredentials):
             host = host_of(caller.source)
             return self._passwords.verify(credentials, host, policy, self._monotonic_ms())
         user = policy.users.get(credentials.user)
-        if user is None or 0 < credentials.expires_ms <= _unix_ms():
+        if user is None or 0 < credentials.expires_ms <= clock.wall_ms():
             return _WRONG_CLOCK if user and self._is_clock_suspect() else _BAD_CERTIFICATE
         return Identity(
             user.name, LoginMethod.CERTIFICATE, user.credentials_version, credentials.expires_ms
@@ -177,7 +168,7 @@ class AccessService:
             outcome = self._check(credentials, caller)
             result = await outcome if isinstance(outcome, asyncio.Task) else outcome
         if isinstance(result, Identity):  # The password may have changed in the meantime.
-            rights = self._policy().rights_of(result, _unix_ms())
+            rights = self._policy().rights_of(result, clock.wall_ms())
             result = rights if isinstance(rights, Failure) else result
         return self._report_login(credentials, caller, result)
 
@@ -227,7 +218,7 @@ class AccessService:
             return _WRONG_CLOCK
         if not 0 < lifetime_ms < self._token_lifetime_ms:
             lifetime_ms = self._token_lifetime_ms
-        now_ms = _unix_ms()
+        now_ms = clock.wall_ms()
         # A stolen token would otherwise be renewable forever.
         expires_ms = min(now_ms + lifetime_ms, identity.expires_ms or now_ms + lifetime_ms)
         issued = tokens.issue_token(identity, state, now_ms, expires_ms)
@@ -242,7 +233,7 @@ class AccessService:
 
     def rights_of(self, caller: Caller) -> Rights | Failure:
         """Return the caller's current rights, or the reason why it counts as not logged in."""
-        rights = self._policy().rights_of(caller.identity, _unix_ms())
+        rights = self._policy().rights_of(caller.identity, clock.wall_ms())
         if isinstance(rights, Failure) and caller.identity and caller.identity.expires_ms:
             return _WRONG_CLOCK if self._is_clock_suspect() else rights
         return rights

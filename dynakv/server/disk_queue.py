@@ -10,7 +10,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.core.store.disk_space import DiskSpace, DiskUsage, classify_disk_usage
 from dynakv.core.store.operations import (
     CountLive,
@@ -39,7 +39,7 @@ class DiskQueue:
         on_results: Callable[[Sequence[tuple[int, object]]], None],
         on_commit: Callable[[int], None],
         on_failure: Callable[[str], None],
-        mono_ms: Callable[[], int] = lambda: time.monotonic_ns() // 1_000_000,
+        mono_ms: Callable[[], int] = clock.mono_ms,
     ) -> None:
         """Create an empty queue.
 

@@ -13,12 +13,11 @@ Outstanding requests are limited per peer, so a slow peer uses a bounded amount 
 """
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from random import SystemRandom
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.codec import frame
 from dynakv.codec.frame import response_matches
 from dynakv.core.address import parse_address
@@ -61,7 +60,7 @@ class PeerTransport:
         node: PeerHandler,
         addresses: Mapping[str, str],
         *,
-        mono_ms: Callable[[], int] = lambda: time.monotonic_ns() // 1_000_000,
+        mono_ms: Callable[[], int] = clock.mono_ms,
         tls: NodeTls | None = None,
     ) -> None:
         """Start connecting to the peers.

@@ -8,7 +8,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.backup import create
-from dynakv.backup.job import wall_ms
+from dynakv.clock import wall_ms
 from dynakv.errors import BackupError, RefusedError, UsageError
 from dynakv.security.encryption import EncryptionKey
 from dynakv.v1 import backup_pb2 as pb

@@ -12,11 +12,11 @@ import zstandard
 
 from dynakv import limits
 from dynakv.backup import create
-from dynakv.backup.job import wall_ms
 from dynakv.backup.location import open_location
 from dynakv.backup.repository import BackupFolder
 from dynakv.backup.restore import split_into_pages
 from dynakv.backup.verify import verify_backup
+from dynakv.clock import wall_ms
 from dynakv.core.topology.restore import staging_name
 from dynakv.errors import BackupError, UsageError
 from dynakv.security.encryption import EncryptionKey, MasterKeys

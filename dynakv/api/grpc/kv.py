@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.api.common.ranges import decode_cursor
 from dynakv.api.common.submit import QUEUE_FULL, submit
 from dynakv.api.grpc import pipeline
@@ -66,7 +66,7 @@ class KVStore:
     def __init__(
         self,
         node: ClientHandler,
-        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        wall_ms: Callable[[], int] = clock.wall_ms,
         join_requests: JoinRequests | None = None,
     ) -> None:
         """Create the service. `wall_ms` returns the Unix time in ms that Handshake reports."""

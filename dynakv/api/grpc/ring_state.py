@@ -3,9 +3,9 @@
 Both the KVStore and the NodeInternal service offer it.
 """
 
-import time
 from collections.abc import Callable
 
+from dynakv import clock
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.codec.layout import encode_keyspace, encode_member, encode_member_changes
 from dynakv.codec.membership import LIVENESS_TO_PROTO, fill_member_stats
@@ -26,7 +26,7 @@ class RingState:
         self,
         node: NodeView,
         join_requests: JoinRequests | None = None,
-        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        wall_ms: Callable[[], int] = clock.wall_ms,
     ) -> None:
         self._node = node
         self._wall_ms = wall_ms

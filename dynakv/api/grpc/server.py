@@ -8,7 +8,6 @@ connection limit and memory budget, or the asyncio server of `grpcio`. The peer 
 
 import asyncio
 import logging
-import time
 from collections.abc import AsyncIterable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Literal
@@ -17,7 +16,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.access import service as auth
 from dynakv.api.grpc.access.gate import CallGate
@@ -139,10 +138,6 @@ class Server:
         await self._server.stop(grace_s or None)
 
 
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 async def serve_clients(
     node: NodeHandle,
     admin: NodeAdmin,
@@ -150,7 +145,7 @@ async def serve_clients(
     *,
     engine: Engine = "nghttp2",
     resources: ListenerResources | None = None,
-    wall_ms: Callable[[], int] = _wall_ms,
+    wall_ms: Callable[[], int] = clock.wall_ms,
     snapshots: SnapshotManager | None = None,
     join_requests: JoinRequests | None = None,
 ) -> Server:
@@ -230,7 +225,7 @@ async def serve_peers(
     _add_service(server, cluster.SERVICE.full_name, {"ChangeRing": change_address})
     server.add_method(service, "Exchange", StreamRequestMethod(partial(ExchangeStream, node)))
     if admin is not None:
-        methods = maintenance.handlers(node, admin, _wall_ms, snapshots)
+        methods = maintenance.handlers(node, admin, clock.wall_ms, snapshots)
         _add_service(server, maintenance.SERVICE.full_name, methods)
     _add_reflection(server, service)
     port = await server.start(address, Purpose.PEERS, resources or ListenerResources())

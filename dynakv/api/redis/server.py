@@ -5,12 +5,11 @@ gets a `Connection` (`api/redis/protocol/connection.py`), which runs the client'
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable
 from random import Random
 from weakref import WeakValueDictionary
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.api.redis.commands import table
 from dynakv.api.redis.lua.runtime import ScriptRuntime
 from dynakv.api.redis.protocol import replies
@@ -52,7 +51,7 @@ class RedisServer:
         *,
         value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,
         clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX,
-        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        wall_ms: Callable[[], int] = clock.wall_ms,
         random: Random | None = None,
         call_soon: CallSoon | None = None,
         call_later: CallLater | None = None,

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from dynakv.backup import repository
 from dynakv.backup.create import create_backup, fetch_keyspaces
-from dynakv.backup.job import Job, wall_ms
+from dynakv.backup.job import Job
 from dynakv.backup.location import Location, open_location
 from dynakv.backup.manifest import Manifest
 from dynakv.backup.repository import BackupEntry, BackupFolder, BackupState
@@ -20,6 +20,7 @@ from dynakv.cli.common.connection import AdminConnection, NodeRoute
 from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.cli.common.tables import align_columns
 from dynakv.client.security.loader import CredentialLoader
+from dynakv.clock import wall_ms
 from dynakv.core.recipient import Recipient
 from dynakv.errors import BackupError, UsageError
 from dynakv.reports.text import format_duration, format_size, format_time

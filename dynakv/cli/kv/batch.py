@@ -21,7 +21,7 @@ from typing import Any, Final, TextIO
 
 from msgspec import Struct
 
-from dynakv import Client, PendingResult, Pipeline
+from dynakv import Client, PendingResult, Pipeline, clock
 from dynakv.cli.common import terminal
 from dynakv.cli.common.progress import ProgressDisplay
 from dynakv.cli.kv.batch_file import (
@@ -134,7 +134,7 @@ def _skip_expired(
 ) -> Iterator[BatchEntry | ParseError]:
     """Omit the writes that have expired, because they would delete a key that exists by now."""
     for line in lines:
-        if isinstance(line, BatchEntry) and 0 < line.expires_at_ms <= time.time() * 1000:
+        if isinstance(line, BatchEntry) and 0 < line.expires_at_ms <= clock.wall_ms():
             totals.expired += 1
         else:
             yield line

@@ -4,7 +4,6 @@ Both a salvage and the restore of a snapshot build their database in this way.
 """
 
 import secrets
-import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -12,7 +11,7 @@ from pathlib import Path
 import apsw
 from msgspec import Struct
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.core.store import metadata
 from dynakv.core.store.salvage import plan_restore, plan_salvage, stored_groups
 from dynakv.core.store.sorted_rows import apply_changes
@@ -64,7 +63,7 @@ def rebuild(
     has_lost_commits = is_outdated or bool(state.loss)
     if has_lost_commits:
         incarnation = secrets.randbits(64) or 1
-        hlc_upper_bound_ms = max(hlc_upper_bound_ms, time.time_ns() // 1_000_000)
+        hlc_upper_bound_ms = max(hlc_upper_bound_ms, clock.wall_ms())
     schema.create_database(path, identity.node_id, incarnation, identity.layout, key)
     with closing(pages.connect(path, "write", key)) as target:
         # An unfinished copy is discarded, so it needs no journal and is synced only at the end.

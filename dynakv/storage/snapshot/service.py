@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import apsw
 from msgspec.structs import replace
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage import data_key
@@ -101,7 +101,7 @@ class SnapshotService:
             prepared.result()
         self._started_s = time.monotonic()
         self._latest = SnapshotStatus(
-            name, str(target), SnapshotState.RUNNING, 0, estimate, int(time.time() * 1000)
+            name, str(target), SnapshotState.RUNNING, 0, estimate, clock.wall_ms()
         )
         self._writer = SnapshotWriter(self._source, target, self._options)
         self._source.set_long_read(running=True)

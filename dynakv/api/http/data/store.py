@@ -3,7 +3,6 @@
 A failure that the node reports is raised as `ProblemError`.
 """
 
-import time
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Sequence
 from hashlib import blake2b
@@ -14,7 +13,7 @@ from msgspec import UNSET, UnsetType, msgpack
 from msgspec.structs import replace
 from starlette.requests import Request
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.api.common.ranges import decode_cursor, encode_cursor, key_range
 from dynakv.api.common.submit import QUEUE_FULL, default_ttl_ms, submit
 from dynakv.api.http.data.batching import KeyBatcher
@@ -189,7 +188,7 @@ class KeyStore:
             message,
             clients=[client for client, _ in ids],
             sequences=[sequence for _, sequence in ids],
-            issued_ms=[time.time_ns() // 1_000_000] * len(ids),
+            issued_ms=[clock.wall_ms()] * len(ids),
             first_attempt=[True] * len(ids),
         )
 
