@@ -33,16 +33,19 @@ def select_expired(
     of the cluster that was lost. Only complete backups count. An unfinished backup is deleted when
     a newer one is complete and no command has written to it recently. A backup with an unreadable
     manifest is kept, because it may have a newer format. A backup with a start time in the future
-    is kept and does not count, because it may be older than the others.
+    is kept and does not count, because it may be older than the others. Only encrypted backups
+    displace an encrypted one, because the others lack the users and roles.
     """
     assert retention.last >= 1
     newer_complete: Counter[object] = Counter()
+    newer_encrypted: Counter[object] = Counter()
     complete_scopes = set()
     expired = []
     for entry in reversed(entries):
         if entry.manifest is None or entry.manifest.is_from_future(now_ms):
             continue
-        newer = newer_complete[entry.manifest.series]
+        is_encrypted = entry.manifest.key_id is not None
+        newer = (newer_encrypted if is_encrypted else newer_complete)[entry.manifest.series]
         if entry.state is BackupState.UNFINISHED:
             is_idle = now_ms - entry.modified_ms > limits.storage.BACKUP_RESUME_MS_MAX
             is_expired = entry.manifest.scope in complete_scopes and is_idle
@@ -53,6 +56,7 @@ def select_expired(
             expired.append(entry)
         if entry.state is BackupState.COMPLETE:
             newer_complete[entry.manifest.series] += 1
+            newer_encrypted[entry.manifest.series] += is_encrypted
             complete_scopes.add(entry.manifest.scope)
     return expired[::-1]
 

@@ -16,10 +16,15 @@ DAY_MS = 86_400_000
 
 
 def make_entry(letter: str, at_ms: int) -> BackupEntry:
-    """c: complete, u: unfinished, d: damaged, ?: unreadable, o: other cluster, p: partial."""
+    """Return a backup of the kind that a letter stands for.
+
+    The letters are c (complete), e (complete and encrypted), u (unfinished), d (damaged),
+    ? (unreadable), o (of another cluster) and p (of only some keyspaces).
+    """
     states = {"u": BackupState.UNFINISHED, "d": BackupState.DAMAGED, "?": BackupState.DAMAGED}
     cluster_id, selection = str(letter == "o"), ("a",) if letter == "p" else ()
-    manifest = Manifest("", cluster_id, at_ms, at_ms, "", selection, None, [])
+    key_id = "key" if letter == "e" else None
+    manifest = Manifest("", cluster_id, at_ms, at_ms, "", selection, key_id, [])
     state = states.get(letter, BackupState.COMPLETE)
     return BackupEntry(str(at_ms), state, None if letter == "?" else manifest, "", at_ms)
 
@@ -34,6 +39,8 @@ def make_entry(letter: str, at_ms: int) -> BackupEntry:
         ("ucu", Retention(5), "-cu"),
         ("?cc", Retention(1), "?-c"),
         ("ccoopp", Retention(1), "-c-o-p"),
+        ("eecc", Retention(1), "-e-c"),
+        ("ccee", Retention(2), "--ee"),
     ],
 )
 def test_retention_of_one_backup_a_day(history: str, retention: Retention, kept: str) -> None:
