@@ -16,10 +16,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 
-from dynakv import limits
+from dynakv import clock, limits
 from dynakv.core.auth.model import Identity, TokenKey, User
 from dynakv.errors import ErrorKind, Failure
-from dynakv.security import access
 from dynakv.security.credentials import CertificateCredentials, IssuedToken, TokenCredentials
 from dynakv.security.tokens import ExternalIssuer
 from tests.support.access import TOKEN_KEY, AccessRig, caller_at
@@ -168,7 +167,7 @@ async def test_a_cached_token_and_its_login_expire(
     token = TokenCredentials(issued.token.encode())
     identity = await rig.login(token)
     assert isinstance(identity, Identity)
-    monkeypatch.setattr(access, "_unix_ms", lambda: issued.expires_ms)
+    monkeypatch.setattr(clock, "wall_ms", lambda: issued.expires_ms)
     assert await rig.outcome(token) is REJECTED
     assert isinstance(rig.access.rights_of(caller_at(identity=identity)), Failure)
 
@@ -186,7 +185,7 @@ async def test_a_node_with_a_wrong_clock_does_not_report_credentials_as_expired(
         is_suspect = True
         assert await rig.outcome(token) == identity.user
         failures = [rig.access.issue_token(caller_at(identity=identity))]
-        monkeypatch.setattr(access, "_unix_ms", lambda: issued.expires_ms)
+        monkeypatch.setattr(clock, "wall_ms", lambda: issued.expires_ms)
         certificate = CertificateCredentials(identity.user, issued.expires_ms)
         results = [
             *failures,
