@@ -4,19 +4,25 @@ There is no kubelet, so no pod runs. `test_chart_pods.py` runs the pods' command
 """
 
 import json
+import os
+import re
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from markdown_it import MarkdownIt
 
 from dynakv.server.ports import reserved_ports
 from tests.deploy import chart
+from tests.docs.pages import ROOT
 
 WITHIN_S = 180
 ZONE = "topology.kubernetes.io/zone"
+SECRET_REFERENCE = re.compile(r'(?:secretName|(?:secret|secretRef|password): \{name): "([\w-]+)"')
 PROGRAMS = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "openssl")
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(4 * WITHIN_S), chart.needs(*PROGRAMS)]
 
@@ -93,8 +99,10 @@ def control_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[N
         wait_until(lambda: run("kubectl", "get", "--raw=/readyz").returncode == 0)
         start(
             "kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false"
-            " --controllers=statefulset,serviceaccount,job"
+            " --controllers=statefulset,serviceaccount,job,pvc-protection"
         )
+        succeed("kubectl", "create", "-f-", stdin=SERVICE_MONITORS)
+        wait_until(lambda: run("kubectl", "get", "servicemonitors").returncode == 0)
         yield
 
 
@@ -114,8 +122,6 @@ def test_pods_are_created_in_a_restricted_namespace() -> None:
     levels = [f"pod-security.kubernetes.io/{mode}=restricted" for mode in ("enforce", "warn")]
     succeed("kubectl", "label", "namespace", "db", *levels)
     wait_until(lambda: "violates PodSecurity" in run("kubectl", "run", "x", "--image=x").stderr)
-    succeed("kubectl", "create", "-f-", stdin=SERVICE_MONITORS)
-    wait_until(lambda: run("kubectl", "get", "servicemonitors").returncode == 0)
 
     release = ["dynakv", str(chart.CHART), *chart.set_options(chart.ALL_FEATURES)]
     for values in ([], ["--set=insecure=true,antiAffinity=preferred,storage.className=fast"]):
@@ -139,3 +145,39 @@ def test_pods_are_created_in_a_restricted_namespace() -> None:
     )
     pod = json.loads(succeed("kubectl", "get", "pod", "dynakv-0", "-o=json"))
     assert pod["metadata"]["labels"].get(ZONE) == "east"
+
+
+def documented_commands() -> Iterator[str]:
+    """Yield the commands of the Kubernetes page that need neither Docker nor a running pod."""
+    for token in MarkdownIt().parse((ROOT / "docs/operations/kubernetes.md").read_text()):
+        if token.info == "sh":
+            yield token.content
+        elif token.type == "code_block":
+            for line in token.content.replace("\\\n", "").splitlines():
+                if not line.startswith(("docker", "admin", " ", "}")):
+                    yield re.sub(r"^(helm .*) --wait$", r"\1", line)
+
+
+def statefulset_has_all_pods() -> bool:
+    replicas = succeed("kubectl", "get", "statefulsets", "-o=jsonpath={.items[*].spec.replicas}")
+    nodes = [pod for pod in pods() if re.fullmatch(r"dynakv-\d", pod)]
+    return nodes == [f"dynakv-{index}" for index in range(int(replicas or 0))]
+
+
+def names_of(kind: str) -> set[str]:
+    return set(succeed("kubectl", "get", kind, "-o=jsonpath={.items[*].metadata.name}").split())
+
+
+@pytest.mark.usefixtures("control_plane")
+def test_the_documented_commands_create_every_secret_that_the_pods_need(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    Path("deploy").symlink_to(ROOT / "deploy")
+    for command in documented_commands():
+        succeed("bash", "-e", "-o", "pipefail", "-c", command)
+        wait_until(statefulset_has_all_pods)
+
+    manifests = succeed("helm", "get", "manifest", "dynakv")
+    needed = set(SECRET_REFERENCE.findall(manifests))
+    assert needed == {name for name in names_of("secrets") if not name.startswith("sh.helm.")}
