@@ -88,6 +88,8 @@ def _has_raft_loss(status: GetNodeStatusResponse) -> bool:
 
 def _print_warnings(node: str, keyspace: str, status: GetNodeStatusResponse) -> None:
     scope = f"keyspace {keyspace}" if keyspace else "all keyspaces"
+    if keyspace:
+        print_stderr(f"The numbers below cover all keyspaces, but only {scope} is affected.")
     if status.recovering_groups:
         print_stderr(_recovering_groups_warning(node, scope, status.recovering_groups))
     if _has_raft_loss(status):

@@ -228,8 +228,8 @@ def format_data_loss(report: DataLossReport) -> str:
         f"keyspace {report.keyspace} ({mode}), {sum(report.group_counts.values()):,} shard groups"
     ]
     lines += [
-        f"  {report.group_counts[level]:,} groups: {descriptions[level]}"
+        f"  {count:,} {'group' if count == 1 else 'groups'}: {descriptions[level]}"
         for level in DataLossLevel
-        if report.group_counts[level]
+        if (count := report.group_counts[level])
     ]
     return "\n".join(lines)

@@ -22,6 +22,7 @@ def test_the_loss_of_recovering_groups_is_described_and_accepted_only_with_yes(
         stderr = capsys.readouterr().err
         assert "Node n2 is recovering 37 shard groups, in which it may have lost" in stderr
         assert "accept the loss in keyspace default" in stderr
+        assert "cover all keyspaces, but only keyspace default is affected" in stderr
         assert "writes may be lost" in stderr
         assert "nothing was done: add --yes to accept the data loss" in stderr
         assert nodes[1].accepted == []

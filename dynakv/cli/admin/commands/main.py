@@ -213,6 +213,7 @@ def run_doctor(
       security      Authentication is not bypassed; secret files are private.
       repair        Anti-entropy repair is running, and is not overdue.
       backup        There is a recent backup.
+      restore       No restore of a backup is unfinished.
 
     Exit codes: 0 no findings; 2 only warnings; 3 a critical finding; 4 no node answered.
     """

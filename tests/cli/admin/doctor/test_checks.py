@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from dynakv.cli.admin.commands.main import app
 from dynakv.cli.admin.doctor.checks import CHECKS, Evidence, Finding, Severity, run_checks
 from dynakv.cli.admin.doctor.command import format_text
+from dynakv.cli.common import terminal
 from dynakv.core.topology.layout import META_NAME
 from dynakv.reports.cluster import build_status
 from dynakv.reports.replies import NodeReply
@@ -208,3 +210,9 @@ def test_equal_findings_are_merged_and_printed_with_their_fix(deployment: Deploy
         "\n"
         "Checked 3 of 3 nodes. Critical findings: 0. Warnings: 1."
     )
+
+
+def test_the_help_lists_every_check(capsys: pytest.CaptureFixture[str]) -> None:
+    assert terminal.exit_code("dynakv-admin", app, {}, ["doctor", "--help"]) == 0
+    listed = capsys.readouterr().out.partition("Checks:\n")[2].partition("\n\n")[0]
+    assert [line.split()[0] for line in listed.splitlines()] == list(CHECKS)
