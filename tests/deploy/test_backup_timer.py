@@ -12,14 +12,35 @@ import pytest
 import typer
 
 from dynakv.cli.admin.commands.backup import app
-from tests.deploy.files import DEPLOY
+from tests.deploy.files import DEPLOY, ROOT
 from tests.deploy.test_unit import ANALYZE, needs_systemd
 
 PROGRAM = "/opt/dynakv/bin/dynakv-admin"
 
 
+def example_settings() -> dict[str, str]:
+    return dict(re.findall(r"(?m)^(\w+)=(.*)$", (DEPLOY / "dynakv-backup.env").read_text()))
+
+
+def test_the_guide_creates_the_user_and_the_secrets_of_the_example_settings() -> None:
+    """The service cannot use admin.password, because the operator deletes it from the nodes."""
+    variables = example_settings()
+    guide = (ROOT / "docs/operations/backup.md").read_text().partition("## Schedule backups")[2]
+    password = Path(variables["DYNAKV_PASSWORD_FILE"])
+    assert f"user create {variables['DYNAKV_USER']} --role admin" in guide
+    assert f"-o dynakv /root/secrets/{password.name} {password.parent}/" in guide
+    assert f"chown dynakv {variables['DYNAKV_BACKUP_KEY_FILE']}" in guide
+
+
+def test_the_guide_gives_the_backup_directory_to_the_user_of_the_service() -> None:
+    guide = (ROOT / "docs/operations/backup.md").read_text()
+    (directory,) = re.findall(r"`ReadWritePaths=(.*?)`", guide)
+    (user,) = re.findall(r"(?m)^User=(.*)$", (DEPLOY / "dynakv-backup.service").read_text())
+    assert re.search(rf"`install -d .*-o {user} .*{directory}`", guide)
+
+
 def test_the_command_accepts_the_example_settings(monkeypatch: pytest.MonkeyPatch) -> None:
-    variables = dict(re.findall(r"(?m)^(\w+)=(.*)$", (DEPLOY / "dynakv-backup.env").read_text()))
+    variables = example_settings()
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     (line,) = re.findall(r"(?m)^ExecStart=(.*)$", (DEPLOY / "dynakv-backup.service").read_text())

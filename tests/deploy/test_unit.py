@@ -3,6 +3,7 @@
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -13,7 +14,7 @@ from dynakv import limits
 from dynakv.cli.common.terminal import EXIT_USAGE
 from dynakv.errors import EXIT_SOFTWARE
 from dynakv.server.config.load import load
-from tests.deploy.files import DEPLOY, assert_secure, unit
+from tests.deploy.files import DEPLOY, ROOT, assert_secure, unit
 
 ANALYZE = shutil.which("systemd-analyze")
 needs_systemd = pytest.mark.skipif(ANALYZE is None, reason="systemd-analyze is not installed")
@@ -48,6 +49,25 @@ def test_start_command_works_with_the_example_configuration() -> None:
 def test_unit_waits_for_the_readiness_notification() -> None:
     assert service("Type") == "notify"
     assert service("NotifyAccess") == "main"
+
+
+def test_reload_sends_sighup_with_only_a_shell() -> None:
+    """A minimal Debian system has no /bin/kill, because that is part of the package procps."""
+    command = shlex.split(service("ExecReload").replace("$$", "$"))
+    assert command[0] == "/bin/sh"
+    default_action = "import signal, sys; signal.signal(signal.SIGHUP, signal.SIG_DFL); print()"
+    waiting = [sys.executable, "-uc", f"{default_action}; sys.stdin.read()"]
+    with subprocess.Popen(waiting, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as main:
+        assert main.stdout is not None
+        main.stdout.readline()
+        environment = {"MAINPID": str(main.pid), "PATH": "/nonexistent"}
+        subprocess.run(command, env=environment, timeout=60, check=True)
+        assert main.wait(60) == -signal.SIGHUP
+
+
+def test_guide_waits_for_the_join_request_before_it_approves_the_node() -> None:
+    guide = (ROOT / "docs/operations/systemd.md").read_text()
+    assert guide.index("grep -q join_awaiting_approval") < guide.index("dynakv-admin join n4")
 
 
 def test_node_is_not_restarted_after_a_permanent_error() -> None:
