@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from dynakv import testing
+from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process.history import (
     Load,
@@ -175,3 +177,23 @@ async def test_a_node_started_with_a_wrong_clock_coordinates_only_after_it_is_co
             await read_everything(clients, history, ALL)
             assert violations(history) == []
             assert_stamps_have_the_real_time(history, started_ms)
+
+
+@pytest.mark.nightly
+def test_a_key_that_was_written_an_hour_ahead_rejects_writes_instead_of_losing_them(
+    tmp_path: Path,
+) -> None:
+    """A client's stamp does not raise the node's stored clock bound, so the node serves writes."""
+    clock = FakeClock(tmp_path)
+    clock.set(3600)
+    with testing.Cluster(1, proxies=False) as cluster:
+        (node,) = cluster
+        node.stop()
+        node.start(env=clock.env).wait_until_ready()
+        cluster.client().put("key", "ahead")
+        node.restart()
+        client = cluster.client()
+        # A slow node may have stored its clock bound, and then rejects all writes.
+        with pytest.raises(RefusedError, match="see 'Clocks'"):
+            client.put("key", "new")
+        assert client.get("key") == b"ahead"

@@ -58,6 +58,7 @@ class QuorumWrite:
         "_placement",
         "_previous",
         "_records",
+        "_rejected_timestamp_replicas",
         "_replica",
         "_undecided",
         "_uniform_count",
@@ -105,6 +106,8 @@ class QuorumWrite:
         self._failure_counts = [0] * len(records)
         # Replicas that rejected a record for lack of disk space.
         self._full_replicas: list[NodeId] = []
+        # Replicas that rejected a record because of a timestamp from the future.
+        self._rejected_timestamp_replicas: list[NodeId] = []
         # Entries that a failed replica may have stored anyway.
         self._maybe_stored: set[int] = set()
         self._call_ids: list[int] = []
@@ -227,6 +230,8 @@ class QuorumWrite:
         self._count_acks(by_status.pop(KeyStatus.OK, []))
         if KeyStatus.RETRY in by_status:
             self._full_replicas.append(replica)
+        if KeyStatus.TIMESTAMP_IN_FUTURE in by_status:
+            self._rejected_timestamp_replicas.append(replica)
         for status, rejected in by_status.items():
             self._missed.append((replica, rejected, status))
             self._record_failure(rejected, not_stored=True)
@@ -281,6 +286,7 @@ class QuorumWrite:
         if refused:
             reason = (
                 self._describe_too_few("able to accept the write", 0, n)
+                + self._describe_future_timestamps()
                 + self._describe_full_disks()
             )
             self._fail(refused, ErrorKind.UNAVAILABLE, reason)
@@ -334,9 +340,20 @@ class QuorumWrite:
             f"; free some space on these nodes, whose disks are almost full: {full}" if full else ""
         )
 
+    def _describe_future_timestamps(self) -> str:
+        """Return a suffix for an error message that names the replicas that rejected a stamp."""
+        if not self._rejected_timestamp_replicas:
+            return ""
+        return (
+            "; the stamp of the write or of the key's current value is more than"
+            f" {self._ctx.config.clock_offset_ms_max} ms ahead of the clock on"
+            f" {', '.join(sorted(self._rejected_timestamp_replicas))}"
+            " (see 'Clocks' in docs/concepts/guarantees.md)"
+        )
+
     def _describe_unknown_outcome(self) -> str:
         return (
             f"the write may have happened: fewer than w={self._w} of {self._placement.quorums.n}"
-            f" replicas confirmed it (keyspace {self._placement.name});"
-            " retry with the same stamp"
+            f" replicas confirmed it (keyspace {self._placement.name})"
+            f"{self._describe_future_timestamps()}; retry with the same stamp"
         )

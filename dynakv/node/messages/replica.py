@@ -19,7 +19,8 @@ class KeyStatus(IntEnum):
     """The result of reading or writing one key on one replica."""
 
     OK = 0
-    # The write was rejected because its timestamp is ahead by more than the maximum clock offset.
+    # The write was rejected because its timestamp, or that of the key's stored value, is ahead by
+    # more than the maximum clock offset.
     TIMESTAMP_IN_FUTURE = 1
     CHECKSUM_MISMATCH = 2  # The write was rejected because the record arrived with a bad checksum.
     NOT_REPLICA = 4  # This node does not replicate the key's shard group.

@@ -14,11 +14,12 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynakv.core.gc_watermark import replica_covers
-from dynakv.core.record import Record
+from dynakv.core.record import Record, Row
 from dynakv.core.store.operations import MergeRecords, MergeRecordsResult, strip_value
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteResponse
 from dynakv.node.replica.responses import join_write_responses
+from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.metrics import Metrics
 
@@ -41,19 +42,20 @@ _ALL_STORED: Final = ReplicaWriteResponse(None, None)
 
 
 def apply_records(
-    store: LocalStore,
-    metrics: Metrics,
+    ctx: Context,
     message: MergeRecords,
     callback: Callable[[ReplicaWriteResponse | PeerFailure], None],
     deadline_ms: int,
     *,
     previous: bool,
+    is_repair: bool,
 ) -> None:
     """Merge records on disk, then call `callback` with the status of each.
 
     The callback gets a `PeerFailure` if the merge could not start before `deadline_ms`. With
     `previous`, the response also contains the previous records. Their values are omitted so that
-    the response fits into one message.
+    the response fits into one message. Unless `is_repair` is set, a record is rejected if the
+    stored value has a timestamp from the future.
     """
     parts: list[tuple[int, ReplicaWriteResponse]] = []
     remaining: MergeRecords | None = message
@@ -66,12 +68,36 @@ def apply_records(
         assert remaining is not None
         count = len(result.after)
         done, remaining = split_merge(remaining, count)
-        parts.append((count, _process_result(store, metrics, done, result, previous=previous)))
+        response = _process_result(ctx.store, ctx.metrics, done, result, previous=previous)
+        if not is_repair:
+            response = _reject_hidden_writes(ctx, result.after, response)
+        parts.append((count, response))
         if remaining is None:
             callback(join_write_responses(parts))
         return remaining
 
-    store.pending_writes.submit(message, on_merged, deadline_ms)
+    ctx.store.pending_writes.submit(message, on_merged, deadline_ms)
+
+
+def _reject_hidden_writes(
+    ctx: Context, rows: list[Row], response: ReplicaWriteResponse
+) -> ReplicaWriteResponse:
+    """Reject the writes that have lost against a value with a timestamp from the future.
+
+    Such a value was written while the clocks of the cluster were ahead. It wins against every write
+    until that time, so an acknowledgement would confirm a write that no read ever returns.
+
+    `rows` are the rows after the merge, and are parallel to the statuses of `response`.
+    """
+    latest = ctx.clock.hlc.latest_accepted(ctx.clock.wall_now_ms())
+    hidden = [i for i, row in enumerate(rows) if row is not None and row.value_time > latest]
+    if not hidden:
+        return response
+    ctx.metrics.rejected_timestamps += len(hidden)
+    statuses = list(response.statuses or [KeyStatus.OK] * len(rows))
+    for i in hidden:
+        statuses[i] = KeyStatus.TIMESTAMP_IN_FUTURE
+    return replace(response, statuses=statuses)
 
 
 def _process_result(

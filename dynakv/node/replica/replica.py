@@ -112,12 +112,12 @@ class Replica:
             respond(response)
 
         apply_records(
-            self._ctx.store,
-            self._ctx.metrics,
+            self._ctx,
             message,
             on_merged,
             deadline_ms,
             previous=request.previous,
+            is_repair=request.watermarks is not None,
         )
 
     def _has_space_for(self, record: Record) -> bool:

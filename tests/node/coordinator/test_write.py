@@ -1,12 +1,18 @@
 """Tests for the three outcomes of a quorum write: acknowledged, refused and unknown."""
 
+import pytest
+
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import make_record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse, PutRequest, PutResponse
 from dynakv.node.messages.peer import FailureReason
-from dynakv.node.messages.replica import ReplicaWriteRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import (
+    START,
+    Cluster,
     bytes_referenced_by,
     failure_of,
     put_response_of,
@@ -60,6 +66,39 @@ def test_a_put_batched_with_a_delete_also_names_the_full_disks() -> None:
     assert [part.entries for part in parts if isinstance(part, PutResponse)] == [[1]]
     failure = failure_of([part for part in parts if isinstance(part, ErrorResponse)])
     assert failure.reason.endswith("whose disks are almost full: n1, n2, n3")
+
+
+def cluster_with_future_value(*holders: str) -> Cluster:
+    """Return a cluster whose `holders` stored the key k while all clocks were an hour ahead."""
+    cluster = warm_cluster()
+    record = make_record(b"k", b"ahead", 0, make_timestamp(START.wall_ms + 3_600_000), 7)
+    (group,) = cluster.nodes["n1"].context.topology.by_name["default"].groups_of([b"k"])
+    for node_id in holders:
+        cluster.disks[node_id].rows[cluster.keyspace_id, group, b"k"] = record
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("holders", "kind"),
+    [(("n1", "n2", "n3"), ErrorKind.UNAVAILABLE), (("n2", "n3"), ErrorKind.UNKNOWN)],
+)
+@pytest.mark.parametrize("value", [b"new", None], ids=["put", "delete"])
+def test_a_write_that_loses_against_a_stamp_from_the_future_is_not_acknowledged(
+    holders: tuple[str, ...], kind: ErrorKind, value: bytes | None
+) -> None:
+    cluster = cluster_with_future_value(*holders)
+    parts = cluster.request(PutRequest("default", [b"k", b"other"], [value, value]))
+    assert [part.entries for part in parts if isinstance(part, PutResponse)] == [[1]]
+    failure = failure_of([part for part in parts if isinstance(part, ErrorResponse)])
+    assert failure.kind is kind
+    assert f"more than 500 ms ahead of the clock on {', '.join(holders)}" in failure.reason
+
+
+def test_a_repair_that_loses_against_a_stamp_from_the_future_succeeds() -> None:
+    cluster = cluster_with_future_value("n1")
+    older = make_record(b"k", b"old", 0, make_timestamp(START.wall_ms), 7)
+    repair = ReplicaWriteRequest(cluster.keyspace_id, cluster.layout.epoch, [older], watermarks=[0])
+    assert cluster.request(repair) == [ReplicaWriteResponse(None, None)]
 
 
 def test_a_put_stored_only_locally_has_an_unknown_outcome() -> None:
