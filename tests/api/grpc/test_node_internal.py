@@ -43,6 +43,8 @@ HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 WRITE = ReplicaWriteRequest(1, 2, [make_record(b"k", b"v", 0, 3, 4)])
 READ = ReplicaReadRequest(1, 2, [b"k"])
 UNBOUNDED = (("grpc.max_receive_message_length", -1),)
+# Without this option, gRPC enlarges its receive window and buffers responses that nobody has read.
+FIXED_WINDOW = (*UNBOUNDED, ("grpc.http2.bdp_probe", 0))
 METHOD = "/dynakv.v1.NodeInternal/Exchange"
 
 
@@ -50,13 +52,15 @@ METHOD = "/dynakv.v1.NodeInternal/Exchange"
 async def serving(node: Any) -> AsyncIterator[tuple[Any, Any]]:
     """Start a peer server, and yield a stub and an open Exchange stream."""
     server = await serve_peers(node, "127.0.0.1:0")
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", UNBOUNDED) as channel:
-        exchange: Any = channel.stream_stream(METHOD)()
-        hello = codec_frame.decode_frame(await exchange.read())
-        assert hello == codec_frame.Frame(node.header(), [], [], [])
-        yield node_internal_pb2_grpc.NodeInternalStub(channel), exchange
-        exchange.cancel()
-    await server.stop()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", FIXED_WINDOW) as channel:
+            exchange: Any = channel.stream_stream(METHOD)()
+            hello = codec_frame.decode_frame(await exchange.read())
+            assert hello == codec_frame.Frame(node.header(), [], [], [])
+            yield node_internal_pb2_grpc.NodeInternalStub(channel), exchange
+            exchange.cancel()
+    finally:
+        await server.stop()
 
 
 def request_frame(*messages: PeerRequest, header: Header = HEADER) -> bytes:
@@ -254,14 +258,17 @@ def test_a_peer_that_does_not_read_responses_gets_backpressure(node: Any, run: R
         big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
         node.peer_reply = lambda message: big
         async with serving(node) as (stub, exchange):
-            for call in range(10):
-                part = codec_frame.encode_request(call, 60_000, READ)
-                await exchange.write(codec_frame.encode_frame(HEADER, [part]))
-            await node.until(lambda: len(node.peer_requests) >= 3)
+            await exchange.write(request_frame(*[READ] * 6))
+            await node.until(lambda: len(node.peer_requests) == 6)
+            # The node serves the requests that arrive before the responses are queued, so the last
+            # request is sent only after a round trip.
+            await stub.Heartbeat(pb.Ping())
+            last = codec_frame.encode_request(6, 60_000, READ)
+            await exchange.write(codec_frame.encode_frame(HEADER, [last]))
             for _ in range(20):
                 await stub.Heartbeat(pb.Ping())
-            assert len([m for _, m in node.peer_requests if isinstance(m, ReplicaReadRequest)]) < 10
-            assert len(await read_responses(exchange, 10)) == 10
+            assert len(node.peer_requests) == 6
+            assert len(await read_responses(exchange, 7)) == 7
 
     run(scenario())
 
