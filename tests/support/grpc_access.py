@@ -41,7 +41,9 @@ class Users:
         channel: Any = self.channel
         if not descriptor.server_streaming:
             return await channel.unary_unary(path, None, parse)(raw, metadata=metadata)
-        stream = channel.stream_stream(path, None, parse)(iter([raw]), metadata=metadata)
+        # The request is sent together with the headers, even if the method takes a stream. If the
+        # server rejects the call before a separate write, grpcio replaces the status with INTERNAL.
+        stream = channel.unary_stream(path, None, parse)(raw, metadata=metadata)
         try:
             return await stream.read()
         finally:

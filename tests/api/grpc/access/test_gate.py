@@ -55,6 +55,17 @@ def test_a_method_without_an_entry_is_denied_even_to_the_admin(
     run(scenario())
 
 
+def test_a_stream_without_credentials_always_gets_the_same_status(run: Run) -> None:
+    """The server rejects the call as soon as it has the headers, which races with the request."""
+
+    async def scenario() -> None:
+        async with grpc_users() as users:
+            codes = {await users.code(NO_CREDENTIALS, "ServerReflectionInfo") for _ in range(200)}
+            assert codes == {StatusCode.UNAUTHENTICATED}
+
+    run(scenario())
+
+
 def test_changes_of_users_reach_an_open_connection(run: Run) -> None:
     changes: dict[str, AuthChange] = {
         "reader": AlterRole("reader", remove_grants=GRANTS["reader"]),
