@@ -57,6 +57,9 @@ class MergeRecords(Struct, frozen=True, gc=False):
     # is not written (see `record.keep_above`), because newer tombstones may have been purged. None
     # means no fences.
     fences: list[int] | None = None
+    # If set, a row whose value or expiry has a later HLC timestamp stays unchanged, and its record
+    # is reported as rejected.
+    timestamp_max: int | None = None
 
 
 class MergeRecordsResult(Struct, frozen=True, gc=False):
@@ -65,7 +68,8 @@ class MergeRecordsResult(Struct, frozen=True, gc=False):
     The lists are shorter than the request if the existing values were too large to read in one
     transaction. The caller must then send the remaining records again.
 
-    `after[i] is before[i]` if the row was already at least as new as the record.
+    `after[i] is before[i]` if the row was already at least as new as the record, or if the record
+    was rejected.
     """
 
     before: list[Row]
@@ -73,6 +77,7 @@ class MergeRecordsResult(Struct, frozen=True, gc=False):
     # The total size of the large values that were replaced. `before` has those rows without their
     # values (see `strip_value`).
     omitted_bytes: int = 0
+    rejected: list[int] = []  # The indices of the records whose row exceeds `timestamp_max`.
 
 
 class PurgeRecords(Struct, frozen=True, gc=False):
@@ -439,9 +444,10 @@ def _merge_records(
     rows: Mapping[RowKey, Row],
     writes: dict[RowKey, Record | None],
 ) -> MergeRecordsResult:
-    keyspace = operation.keyspace
+    keyspace, timestamp_max = operation.keyspace, operation.timestamp_max
     before: list[Row] = []
     after: list[Row] = []
+    rejected: list[int] = []
     bytes_left, omitted_bytes = limits.storage.REPLACED_BYTES_MAX, 0
     records: list[Record] | list[Record | None] = operation.records
     if operation.fences is not None:
@@ -456,6 +462,9 @@ def _merge_records(
             new = record or old
         elif record.value_time > old.value_time and record.expiry_time > old.expiry_time:
             new = record  # Fast path for the common case; `merge` would return the same.
+        elif timestamp_max is not None and max(old.value_time, old.expiry_time) > timestamp_max:
+            new = old
+            rejected.append(len(after))
         else:
             new = merge(old, record)
         if new is not old and new is not None:
@@ -471,7 +480,7 @@ def _merge_records(
                 old = strip_value(old)
         before.append(old)
         after.append(new)
-    return MergeRecordsResult(before, after, omitted_bytes)
+    return MergeRecordsResult(before, after, omitted_bytes, rejected)
 
 
 def _purge_records(

@@ -49,7 +49,6 @@ class QuorumWrite:
         "_ctx",
         "_deadline_ms",
         "_failure_counts",
-        "_full_replicas",
         "_maybe_stored",
         "_missed",
         "_on_failed",
@@ -58,7 +57,7 @@ class QuorumWrite:
         "_placement",
         "_previous",
         "_records",
-        "_rejected_timestamp_replicas",
+        "_rejections",
         "_replica",
         "_undecided",
         "_uniform_count",
@@ -104,10 +103,8 @@ class QuorumWrite:
         self._uniform_count: int | None = 0
         # For each entry, the number of replicas that will not acknowledge it.
         self._failure_counts = [0] * len(records)
-        # Replicas that rejected a record for lack of disk space.
-        self._full_replicas: list[NodeId] = []
-        # Replicas that rejected a record because of a timestamp from the future.
-        self._rejected_timestamp_replicas: list[NodeId] = []
+        # The replicas that rejected a record, each with its reason. RETRY means a full disk.
+        self._rejections: list[tuple[NodeId, KeyStatus]] = []
         # Entries that a failed replica may have stored anyway.
         self._maybe_stored: set[int] = set()
         self._call_ids: list[int] = []
@@ -215,7 +212,7 @@ class QuorumWrite:
         if isinstance(response, PeerFailure):
             self._missed.append((replica, entries, None))
             if response.reason is FailureReason.NO_SPACE:
-                self._full_replicas.append(replica)
+                self._rejections.append((replica, KeyStatus.RETRY))
             self._record_failure(entries, not_stored=response.reason in NOT_EXECUTED_REASONS)
             return
         assert isinstance(response, ReplicaWriteResponse)
@@ -228,10 +225,7 @@ class QuorumWrite:
         for i, status in zip(entries, response.statuses, strict=True):
             by_status.setdefault(status, []).append(i)
         self._count_acks(by_status.pop(KeyStatus.OK, []))
-        if KeyStatus.RETRY in by_status:
-            self._full_replicas.append(replica)
-        if KeyStatus.TIMESTAMP_IN_FUTURE in by_status:
-            self._rejected_timestamp_replicas.append(replica)
+        self._rejections += [(replica, status) for status in by_status]
         for status, rejected in by_status.items():
             self._missed.append((replica, rejected, status))
             self._record_failure(rejected, not_stored=True)
@@ -333,21 +327,24 @@ class QuorumWrite:
             f" (keyspace {self._placement.name})"
         )
 
+    def _list_rejecting_replicas(self, status: KeyStatus) -> str:
+        return ", ".join(sorted(replica for replica, why in self._rejections if why is status))
+
     def _describe_full_disks(self) -> str:
         """Return a suffix for an error message that names the replicas that lack disk space."""
-        full = ", ".join(sorted(self._full_replicas))
+        full = self._list_rejecting_replicas(KeyStatus.RETRY)
         return (
             f"; free some space on these nodes, whose disks are almost full: {full}" if full else ""
         )
 
     def _describe_future_timestamps(self) -> str:
         """Return a suffix for an error message that names the replicas that rejected a stamp."""
-        if not self._rejected_timestamp_replicas:
+        replicas = self._list_rejecting_replicas(KeyStatus.TIMESTAMP_IN_FUTURE)
+        if not replicas:
             return ""
         return (
-            "; the stamp of the write or of the key's current value is more than"
-            f" {self._ctx.config.clock_offset_ms_max} ms ahead of the clock on"
-            f" {', '.join(sorted(self._rejected_timestamp_replicas))}"
+            "; the stamp of the write, or of the key's current value or expiry, is more than"
+            f" {self._ctx.config.clock_offset_ms_max} ms ahead of the clock on {replicas}"
             " (see 'Clocks' in docs/concepts/guarantees.md)"
         )
 

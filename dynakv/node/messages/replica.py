@@ -19,7 +19,7 @@ class KeyStatus(IntEnum):
     """The result of reading or writing one key on one replica."""
 
     OK = 0
-    # The write was rejected because its timestamp, or that of the key's stored value, is ahead by
+    # The write was rejected because its timestamp, or one that the key has stored, is ahead by
     # more than the maximum clock offset.
     TIMESTAMP_IN_FUTURE = 1
     CHECKSUM_MISMATCH = 2  # The write was rejected because the record arrived with a bad checksum.

@@ -14,7 +14,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynakv.core.gc_watermark import replica_covers
-from dynakv.core.record import Record, Row
+from dynakv.core.record import Record
 from dynakv.core.store.operations import MergeRecords, MergeRecordsResult, strip_value
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteResponse
@@ -54,9 +54,19 @@ def apply_records(
 
     The callback gets a `PeerFailure` if the merge could not start before `deadline_ms`. With
     `previous`, the response also contains the previous records. Their values are omitted so that
-    the response fits into one message. Unless `is_repair` is set, a record is rejected if the
-    stored value has a timestamp from the future.
+    the response fits into one message.
+
+    Unless `is_repair` is set, a record is rejected if its row has a timestamp from the future. Such
+    a row was written while the clocks of the cluster were ahead. It wins against every write until
+    that time, so an acknowledgement would confirm a write that has no effect.
     """
+
+    def with_current_limit(operation: MergeRecords) -> MergeRecords:
+        if is_repair:
+            return operation
+        timestamp_max = ctx.clock.hlc.latest_accepted(ctx.clock.wall_now_ms())
+        return replace(operation, timestamp_max=timestamp_max)
+
     parts: list[tuple[int, ReplicaWriteResponse]] = []
     remaining: MergeRecords | None = message
 
@@ -69,35 +79,13 @@ def apply_records(
         count = len(result.after)
         done, remaining = split_merge(remaining, count)
         response = _process_result(ctx.store, ctx.metrics, done, result, previous=previous)
-        if not is_repair:
-            response = _reject_hidden_writes(ctx, result.after, response)
         parts.append((count, response))
-        if remaining is None:
-            callback(join_write_responses(parts))
-        return remaining
+        if remaining is not None:
+            return with_current_limit(remaining)
+        callback(join_write_responses(parts))
+        return None
 
-    ctx.store.pending_writes.submit(message, on_merged, deadline_ms)
-
-
-def _reject_hidden_writes(
-    ctx: Context, rows: list[Row], response: ReplicaWriteResponse
-) -> ReplicaWriteResponse:
-    """Reject the writes that have lost against a value with a timestamp from the future.
-
-    Such a value was written while the clocks of the cluster were ahead. It wins against every write
-    until that time, so an acknowledgement would confirm a write that no read ever returns.
-
-    `rows` are the rows after the merge, and are parallel to the statuses of `response`.
-    """
-    latest = ctx.clock.hlc.latest_accepted(ctx.clock.wall_now_ms())
-    hidden = [i for i, row in enumerate(rows) if row is not None and row.value_time > latest]
-    if not hidden:
-        return response
-    ctx.metrics.rejected_timestamps += len(hidden)
-    statuses = list(response.statuses or [KeyStatus.OK] * len(rows))
-    for i in hidden:
-        statuses[i] = KeyStatus.TIMESTAMP_IN_FUTURE
-    return replace(response, statuses=statuses)
+    ctx.store.pending_writes.submit(with_current_limit(message), on_merged, deadline_ms)
 
 
 def _process_result(
@@ -118,6 +106,11 @@ def _process_result(
         statuses = _process_fenced_rows(store, message, message.fences, result)
         metrics.gc_rejected_writes += statuses.count(KeyStatus.GC_FENCED)
         statuses = statuses if KeyStatus.GC_FENCED in statuses else None
+    if result.rejected:
+        metrics.rejected_timestamps += len(result.rejected)
+        statuses = statuses or [KeyStatus.OK] * len(result.after)
+        for i in result.rejected:
+            statuses[i] = KeyStatus.TIMESTAMP_IN_FUTURE
     if previous:
         return ReplicaWriteResponse(statuses, [row and strip_value(row) for row in result.before])
     return _ALL_STORED if statuses is None else ReplicaWriteResponse(statuses, None)

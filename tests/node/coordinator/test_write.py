@@ -3,11 +3,11 @@
 import pytest
 
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import make_record
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages.client import ErrorResponse, PutRequest, PutResponse
+from dynakv.node.messages.client import ErrorResponse, ExpireRequest, PutRequest, PutResponse
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import (
@@ -68,10 +68,14 @@ def test_a_put_batched_with_a_delete_also_names_the_full_disks() -> None:
     assert failure.reason.endswith("whose disks are almost full: n1, n2, n3")
 
 
-def cluster_with_future_value(*holders: str) -> Cluster:
+AN_HOUR_AHEAD = make_timestamp(START.wall_ms + 3_600_000)
+FUTURE_PUT = make_record(b"k", b"ahead", 0, AN_HOUR_AHEAD, 7)
+EARLIER_PUT = make_record(b"k", b"old", 0, make_timestamp(START.wall_ms - 1), 7)
+
+
+def cluster_with_future_value(*holders: str, record: Record = FUTURE_PUT) -> Cluster:
     """Return a cluster whose `holders` stored the key k while all clocks were an hour ahead."""
     cluster = warm_cluster()
-    record = make_record(b"k", b"ahead", 0, make_timestamp(START.wall_ms + 3_600_000), 7)
     (group,) = cluster.nodes["n1"].context.topology.by_name["default"].groups_of([b"k"])
     for node_id in holders:
         cluster.disks[node_id].rows[cluster.keyspace_id, group, b"k"] = record
@@ -94,10 +98,34 @@ def test_a_write_that_loses_against_a_stamp_from_the_future_is_not_acknowledged(
     assert f"more than 500 ms ahead of the clock on {', '.join(holders)}" in failure.reason
 
 
+@pytest.mark.parametrize(
+    "future_write",
+    [
+        make_value_record(b"k", b"ahead", AN_HOUR_AHEAD, 7),
+        make_expiry_record(b"k", START.wall_ms + 3_660_000, AN_HOUR_AHEAD, 7),
+    ],
+    ids=["future value", "future expiry"],
+)
+@pytest.mark.parametrize(
+    "write",
+    [PutRequest("default", [b"k"], [b"new"]), ExpireRequest("default", [b"k"], [5_000])],
+    ids=["put", "expire"],
+)
+def test_a_write_to_a_key_with_one_stamp_from_the_future_is_refused_and_changes_nothing(
+    future_write: Record, write: PutRequest | ExpireRequest
+) -> None:
+    stored = merge(EARLIER_PUT, future_write)
+    cluster = cluster_with_future_value("n1", "n2", "n3", record=stored)
+    assert failure_of(cluster.request(write)).reason.startswith("nothing was written")
+    for disk in cluster.disks.values():
+        assert [row for row in disk.rows.values() if row.key == b"k"] == [stored]
+
+
 def test_a_repair_that_loses_against_a_stamp_from_the_future_succeeds() -> None:
     cluster = cluster_with_future_value("n1")
-    older = make_record(b"k", b"old", 0, make_timestamp(START.wall_ms), 7)
-    repair = ReplicaWriteRequest(cluster.keyspace_id, cluster.layout.epoch, [older], watermarks=[0])
+    repair = ReplicaWriteRequest(
+        cluster.keyspace_id, cluster.layout.epoch, [EARLIER_PUT], watermarks=[0]
+    )
     assert cluster.request(repair) == [ReplicaWriteResponse(None, None)]
 
 
