@@ -1,12 +1,10 @@
 """Rendering of the Helm chart, and a pod's view of its variables and volumes."""
 
 import re
-import shutil
 import subprocess
 from collections.abc import Mapping
 from typing import Any
 
-import pytest
 import yaml
 
 from tests.deploy.files import DEPLOY
@@ -23,12 +21,6 @@ ALL_FEATURES = {
     "backup.envSecret": "dynakv-s3",
 }
 Manifests = dict[tuple[str, str], Any]  # By kind and name.
-
-
-def needs(*programs: str) -> pytest.MarkDecorator:
-    """Return a mark that skips a test unless all programs are installed."""
-    missing = [program for program in programs if shutil.which(program) is None]
-    return pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}")
 
 
 def set_options(values: Mapping[str, object]) -> list[str]:

@@ -11,8 +11,9 @@ from dynakv.server.config.load import load
 from dynakv.server.config.schema import ServerConfig
 from tests.deploy import chart
 from tests.deploy.files import assert_secure, image_environment, instructions
+from tests.support.programs import needs
 
-pytestmark = [pytest.mark.slow, chart.needs("helm")]
+pytestmark = [pytest.mark.slow, needs("helm")]
 
 
 @pytest.fixture(scope="module")

@@ -19,12 +19,13 @@ from markdown_it import MarkdownIt
 from dynakv.server.ports import reserved_ports
 from tests.deploy import chart
 from tests.docs.pages import ROOT
+from tests.support.programs import needs
 
 WITHIN_S = 180
 ZONE = "topology.kubernetes.io/zone"
 SECRET_REFERENCE = re.compile(r'(?:secretName|(?:secret|secretRef|password): \{name): "([\w-]+)"')
 PROGRAMS = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "openssl")
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(4 * WITHIN_S), chart.needs(*PROGRAMS)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(4 * WITHIN_S), needs(*PROGRAMS)]
 
 # This stands in for the Prometheus Operator's definition, and does not check the fields.
 SERVICE_MONITORS = """

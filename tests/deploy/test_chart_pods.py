@@ -12,11 +12,12 @@ from tests.deploy import chart
 from tests.deploy.files import ROOT
 from tests.deploy.pods import PATH, TIMEOUT_S, Pods
 from tests.docs.pages import parse_blocks
+from tests.support.programs import needs
 
 pytestmark = [
     pytest.mark.nightly,
     pytest.mark.timeout(5 * TIMEOUT_S),
-    chart.needs("helm", "unshare", "nsenter", "ip", "curl", "openssl"),
+    needs("helm", "unshare", "nsenter", "ip", "curl", "openssl"),
 ]
 
 # A node that has lost its data waits 61 s by default before it recovers.

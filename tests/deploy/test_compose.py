@@ -17,9 +17,9 @@ from dynakv import limits
 from dynakv.cli.demo import cluster
 from dynakv.server.config.load import load
 from dynakv.server.config.schema import ServerConfig
-from tests.deploy.chart import needs
 from tests.deploy.files import DEPLOY, assert_secure, compose, image_environment, instructions
 from tests.support.processes import unstarted_cluster
+from tests.support.programs import needs
 
 SERVICES = ("n1", "n2", "n3")
 MONITORING = ("monitoring-setup", "prometheus", "grafana")

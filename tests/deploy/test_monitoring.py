@@ -5,7 +5,6 @@ import math
 import os
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -25,16 +24,14 @@ from dynakv.server.ports import HOST, free_ports
 from tests.cli.demo.test_end_to_end import pids
 from tests.deploy.files import DEPLOY, ROOT
 from tests.support.demo import Prompt, running_demo
+from tests.support.programs import needs
 
 MONITORING = DEPLOY / "monitoring"
 RUNBOOK = ROOT / "docs/operations/runbook.md"
 WITHIN_S = 90
 GRAFANA_VARIABLES = {"$job": "dynakv", "$instance": ".*", "$__rate_interval": "1m"}
 
-needs_prometheus = pytest.mark.skipif(
-    not (all(map(shutil.which, ("prometheus", "promtool", "openssl")))),
-    reason="prometheus, promtool or openssl is not installed",
-)
+needs_prometheus = needs("prometheus", "promtool", "openssl")
 
 
 def load_yaml(name: str) -> Any:

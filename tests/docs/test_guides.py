@@ -16,14 +16,10 @@ from dynakv.server.ports import free_ports
 from tests.docs.pages import ROOT, Block, parse_blocks, shift_ports
 from tests.docs.test_commands import PAGES
 from tests.docs.test_tutorial import Reader, free_base, reader
+from tests.support.programs import needs
 
 WAIT_UNTIL_HEALTHY = "dynakv-admin status --wait-for healthy --timeout 100s"
 STOP_JOBS = "kill $(jobs -p); wait"
-
-
-def needs(*programs: str) -> pytest.MarkDecorator:
-    missing = [program for program in programs if not shutil.which(program)]
-    return pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}")
 
 
 def examples(name: str, base: int, replacements: dict[str, str] | None = None) -> list[Block]:

@@ -1,13 +1,13 @@
 """Follow the pages that set up a secured cluster, connect to it and replace one of its nodes."""
 
-import shutil
 
 import pytest
 
 from tests.docs.pages import ROOT, parse_blocks, shift_ports
 from tests.docs.test_tutorial import free_base, reader
+from tests.support.programs import needs
 
-pytestmark = pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+pytestmark = needs("openssl")
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 import os
 import random
-import shutil
 import sys
 import tempfile
 import time
@@ -16,14 +15,15 @@ from dynakv.cli.demo import cluster
 from dynakv.server.ports import hold_port
 from tests.docs.pages import ROOT, Block, parse_blocks, shift_ports
 from tests.docs.terminals import STEP_TIMEOUT_S, Demo, assert_prints, python, shell
+from tests.support.programs import needs
 
 pytestmark = pytest.mark.slow
 
 PAGE_TIMEOUT_S = 540.0
 # These are below the kernel's ephemeral port range.
 BASES = range(18_000, 32_000)
-NEEDS_GRPCURL = pytest.mark.skipif(not shutil.which("grpcurl"), reason="grpcurl is not installed")
-NEEDS_CURL = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+NEEDS_GRPCURL = needs("grpcurl")
+NEEDS_CURL = needs("curl")
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """The exposed metrics have the node's values and follow the conventions."""
 
 import asyncio
-import shutil
 import subprocess
 import time
 
@@ -21,6 +20,7 @@ from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver
 from dynakv.storage.memory import MemoryEngine
 from tests.support.cluster import Cluster
+from tests.support.programs import needs
 
 
 def snapshot_of(cluster: Cluster) -> MetricsSnapshot:
@@ -91,7 +91,7 @@ def test_a_blocked_event_loop_shows_as_lag() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+@needs("promtool")
 def test_promtool_accepts_the_metrics() -> None:
     text = render_metrics(snapshot_of(Cluster()))
     assert list(text_string_to_metric_families(text.decode()))
