@@ -1,6 +1,5 @@
 """Follow the pages that set up a secured cluster, connect to it and replace one of its nodes."""
 
-
 import pytest
 
 from tests.docs.pages import ROOT, parse_blocks, shift_ports

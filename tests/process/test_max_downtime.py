@@ -55,8 +55,9 @@ async def count_recovering_groups(clients: Clients) -> int:
     return int(status.recovering_groups)
 
 
-def find_events(cluster: Cluster, event: str) -> list[dict[str, Any]]:
-    """Return the log entries of the returning node's latest run that have this event name."""
+async def wait_for_entries(cluster: Cluster, event: str) -> list[dict[str, Any]]:
+    """Wait until the returning node's latest run has logged an event, and return its entries."""
+    await wait_until(lambda: event in cluster[RETURNING].events(), f"n3 logs {event}")
     return [entry for entry in cluster[RETURNING].log_entries() if entry["event"] == event]
 
 
@@ -90,10 +91,7 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
             )
 
             cluster[RETURNING].start(env=SHORT_DOWNTIME)
-            await wait_until(
-                lambda: bool(find_events(cluster, "recovering")), "n3 starts to recover"
-            )
-            (entry,) = find_events(cluster, "recovering")
+            (entry,) = await wait_for_entries(cluster, "recovering")
             assert entry["groups"] == GROUPS
             assert f"the maximum downtime is {DOWNTIME_MS_MAX}" in entry["reason"]
             assert "dynakv-admin accept-data-loss --node n3" in entry["what_to_do"]
@@ -114,8 +112,8 @@ async def test_a_node_that_exceeded_the_maximum_downtime_serves_reads_only_after
             cluster[RETURNING].kill()
             cluster[RETURNING].start(env=FAST_RECOVERY)
             await cluster.start(SETTINGS)
-            assert find_events(cluster, "recovering")[0]["groups"] == GROUPS
-            await wait_until(lambda: bool(find_events(cluster, "recovered")), "n3 has recovered")
+            assert (await wait_for_entries(cluster, "recovering"))[0]["groups"] == GROUPS
+            await wait_for_entries(cluster, "recovered")
             assert await count_recovering_groups(clients) == 0
             await wait_for_equal_rows(cluster, tmp_path / "rows", 30)
             await clients.wait_readable()
