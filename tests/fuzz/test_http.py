@@ -1,5 +1,6 @@
 """Schemathesis finds no server error in the HTTP API and no departure from its OpenAPI document."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +10,7 @@ import pytest
 from tests.fuzz.harness import EFFORTS, Effort, Target, running_target
 
 CONFIG = Path(__file__).with_name("schemathesis.toml")
+HOOKS = Path(__file__).with_name("schemathesis_hooks.py")
 ADMINISTRATION = "^/v1/cluster"
 
 
@@ -24,6 +26,7 @@ def run_schemathesis(target: Target, effort: Effort, directory: Path, *selection
     result = subprocess.run(
         [*command, "run", url, "--checks", "all", *size, *selection],
         cwd=directory,
+        env={**os.environ, "SCHEMATHESIS_HOOKS": str(HOOKS)},
         capture_output=True,
         text=True,
         check=False,
